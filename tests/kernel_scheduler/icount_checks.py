@@ -183,3 +183,32 @@ def test_high_bidder_preempts_again_when_only_system_tasks_ran_since_its_last_wi
         bed.start()
         time.sleep(0.1)
         assert mean_wait_ns(high, 0.3) < 0.05 * MS
+
+
+def test_job_that_sleeps_often_preempts_an_equal_bid_with_the_rest_of_its_slice():
+    with Testbed() as bed:
+        busy, sleeper = bed.job(2), bed.job(2)
+        bed.spawn("spin", busy.cgroup)
+        bed.spawn("doze", sleeper.cgroup)
+        bed.start()
+        assert mean_wait_ns(sleeper, 0.3) < 0.5 * MS
+
+
+@pytest.mark.parametrize("behaviour", ["doze", "nap"])
+def test_resumed_slices_take_nothing_from_a_busy_job(behaviour):
+    """The sleepers could fill the CPU, so only the auction limits them."""
+    with Testbed() as bed:
+        busy, sleepers = bed.job(2), [bed.job(2) for _ in range(8)]
+        bed.spawn("spin", busy.cgroup)
+        bed.spawn(behaviour, *(job.cgroup for job in sleepers))
+        before = {job: bed.usage(job) for job in (busy, *sleepers)}
+        bed.start()
+        time.sleep(1)
+        used = {job: bed.usage(job).used_ns - x.used_ns for job, x in before.items()}
+        wins = {job: bed.usage(job).wins - x.wins for job, x in before.items()}
+    busy_ns = used[busy] / wins[busy]
+    sleeper_ns = sum(used[job] for job in sleepers) / sum(wins[job] for job in sleepers)
+    print(f"a win was worth {busy_ns / MS:.2f} ms busy, {sleeper_ns / MS:.2f} ms sleeping")
+    print(f"the busy job had {used[busy] / sum(used.values()):.1%}")
+    assert busy_ns >= 2.8 * MS
+    assert sleeper_ns <= 3.3 * MS

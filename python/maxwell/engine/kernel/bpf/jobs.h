@@ -233,7 +233,8 @@ GLOBAL int decide(struct core *core, u64 cpu)
         return 0;
     }
     core->winner = slot;
-    core->remaining_ns = settings.slice_ns;
+    core->is_resumed = false;
+    account->remaining_ns = settings.slice_ns;
     account->head = entry_at(core, slot)->next;
     return submit_bid(core, bidder);
 }

@@ -57,7 +57,10 @@ struct account {
     u32 head;    /* the job that bids for the account and runs when it wins */
     u32 debt_ns; /* CPU time received in advance of wins */
     u64 price_ppm;
+    s64 remaining_ns; /* of the last slice that it won */
 };
+
+#define DISPLACED_MAX 16
 
 enum turn { TURN_SYSTEM, TURN_WON, TURN_ADVANCE };
 
@@ -65,7 +68,7 @@ enum turn { TURN_SYSTEM, TURN_WON, TURN_ADVANCE };
 struct core {
     u64 worker_pid, worker_slot; /* the cell pinned to this CPU, written by that cell */
     u64 running_winner;          /* the job whose won slice is running now */
-    u64 price_ppm;               /* of the last win */
+    u64 price_ppm;               /* of the current or last slice */
     u64 decisions;
     struct slot_set changed; /* jobs whose eligibility or bid may have changed */
     /* Queued tasks of each job that are offered to this CPU, in two 32-bit counters: one for even
@@ -78,7 +81,9 @@ struct core {
     u32 turn, advance_ns, has_pending_advance, sweep_count;
     u32 has_urgent_waker; /* a waking job has asked for an auction ahead of system tasks */
     u32 is_urgent_turn;
-    s64 remaining_ns;
+    u32 is_resumed; /* the current slice was set aside earlier */
+    /* A stack of the winners that waking jobs have displaced. They resume before any auction. */
+    u32 displaced_count, displaced[DISPLACED_MAX];
     s64 system_ns;        /* how far system tasks are ahead of jobs */
     s64 urgent_credit_ns; /* earned while system tasks run, and spent by urgent turns */
     s64 urgent_need_ns;   /* the credit that the urgent waker requires */

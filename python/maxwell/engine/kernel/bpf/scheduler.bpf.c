@@ -91,7 +91,8 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
     struct job *job = job_at(slot);
     if (!core || !task || !job)
         return settings.slice_ns;
-    bool has_won = slot && slot == core->winner && core->remaining_ns > 0;
+    struct account *account = account_at(core, job->bidder);
+    bool has_won = slot && slot == core->winner && account->remaining_ns > 0;
     u64 advance_ns = core->advance_ns;
     core->advance_ns = core->deadline_ns = 0;
     core->running_winner = has_won ? slot : SYSTEM;
@@ -99,12 +100,14 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
     task->running_slot = slot;
     if (has_won) {
         core->turn = TURN_WON;
+        if (core->is_resumed)
+            core->price_ppm = clamp_price(job, account->price_ppm);
         u64 cost = unspent_cost(job) > 0 ? min(unspent_cost(job), ~0ull / PPM) : 0;
         /* Other CPUs may be spending the same allowance. */
         u64 affordable_ns = cost * PPM / max(core->price_ppm, 1) / max(cpus_allowed, 1);
-        if (slot != core->worker_slot && affordable_ns < (u64)core->remaining_ns + TICK_NS_MAX)
+        if (slot != core->worker_slot && affordable_ns < (u64)account->remaining_ns + TICK_NS_MAX)
             set_deadline(core, cpu, affordable_ns);
-        return core->remaining_ns;
+        return account->remaining_ns;
     }
     if (slot == SYSTEM || slot == core->worker_slot) {
         core->turn = TURN_SYSTEM;
@@ -119,6 +122,11 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
     return ADVANCE_NS;
 }
 
+INLINE void add_debt(struct account *account, u64 ns)
+{
+    account->debt_ns = min(account->debt_ns + ns, DEBT_SLICES_MAX * settings.slice_ns);
+}
+
 /* Charges a job for time that it has not won, at its account's last price. */
 GLOBAL int charge_advance(struct core *core, u32 slot, u64 ns)
 {
@@ -127,7 +135,7 @@ GLOBAL int charge_advance(struct core *core, u32 slot, u64 ns)
         return 0;
     struct account *account = account_at(core, job->bidder);
     charge_job(job, ns, clamp_price(job, account->price_ppm));
-    account->debt_ns = min(account->debt_ns + ns, DEBT_SLICES_MAX * settings.slice_ns);
+    add_debt(account, ns);
     return 0;
 }
 
@@ -164,7 +172,11 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
     if (core->turn == TURN_ADVANCE)
         return charge_advance(core, slot, ns);
     charge_job(job, ns, core->price_ppm);
-    core->remaining_ns -= ns;
+    struct account *account = account_at(core, job->bidder);
+    account->remaining_ns -= ns;
+    /* Otherwise a job could keep a microsecond of each slice, and run with it until a tick. */
+    if (core->is_resumed && account->remaining_ns < 0)
+        add_debt(account, min(-account->remaining_ns, ns));
     return 0;
 }
 
@@ -213,7 +225,8 @@ GLOBAL u32 continue_slice(struct core *core)
     u32 slot = core ? core->winner : SYSTEM;
     if (!core || !slot)
         return NOTHING;
-    if (core->remaining_ns > 0 && entry_at(core, slot)->bidder) {
+    u32 bidder = entry_at(core, slot)->bidder;
+    if (bidder && account_at(core, bidder)->remaining_ns > 0) {
         if (READ_ONCE(*waiting_at(core, slot)) && queue_take(slot))
             return MOVED_TASK;
         if (slot == core->previous_job)
@@ -232,9 +245,14 @@ GLOBAL u32 choose_winner(struct core *core, u32 cpu)
     if (!core || choice != NOTHING)
         return choice;
     FOR_RANGE(i, ATTEMPTS_MAX) {
-        if (!core->auction.racing)
+        if (core->displaced_count) {
+            core->winner = core->displaced[bounded(--core->displaced_count, DISPLACED_MAX)];
+            core->is_resumed = true;
+        } else if (core->auction.racing) {
+            decide(core, cpu);
+        } else {
             break;
-        decide(core, cpu);
+        }
         if ((choice = continue_slice(core)) != NOTHING)
             return choice;
     }
@@ -270,8 +288,24 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
     return choice;
 }
 
-/* Forces an auction if a waking job outbids the current winner or, between slices, the leader. */
-GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot, u64 burst_ns)
+/* Lets a waking job use the rest of its account's last slice, ahead of the current winner. */
+INLINE bool resume_slice(struct core *core, u32 cpu, u32 slot, struct account *account)
+{
+    if (account->remaining_ns <= 0 || core->has_urgent_waker ||
+        core->displaced_count >= DISPLACED_MAX)
+        return false;
+    if (core->winner)
+        core->displaced[bounded(core->displaced_count++, DISPLACED_MAX)] = core->winner;
+    core->winner = slot;
+    core->is_resumed = true;
+    if (core->turn != TURN_SYSTEM)
+        scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
+    return true;
+}
+
+/* Compares a waking job with the current winner or, between slices, the leader. A higher bid forces
+ * an auction, and an equal one resumes its slice. Returns whether either happened. */
+GLOBAL u32 preempt_for_waker(struct core *core, u32 cpu, u32 slot, u64 burst_ns)
 {
     struct job *job = job_at(slot), *winner = core ? job_at(core->winner) : 0;
     if (!core || !job || !winner || !job->bid_ppm || unspent_cost(job) <= 0)
@@ -280,14 +314,17 @@ GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot, u64 burst_ns)
     /* An account that is already racing has lost this slice, however many threads it wakes. */
     if (bidder_at(auction, job->bidder)->position)
         return false;
-    if (core->winner) {
-        if (winner->bidder == job->bidder || job->log_rate <= winner->log_rate)
-            return false;
-    } else if (core->turn != TURN_SYSTEM || !auction->racing ||
-               job->log_rate <= bidder_at(auction, auction->heap[0].bidder)->log_rate) {
+    bool is_leader_waiting = core->turn == TURN_SYSTEM && auction->racing;
+    if (core->winner ? winner->bidder == job->bidder : !is_leader_waiting)
         return false;
-    }
+    u64 rival_rate =
+        core->winner ? winner->log_rate : bidder_at(auction, auction->heap[0].bidder)->log_rate;
+    if (job->log_rate < rival_rate)
+        return false;
+    if (job->log_rate == rival_rate)
+        return resume_slice(core, cpu, slot, account_at(core, job->bidder));
     core->winner = SYSTEM;
+    core->displaced_count = 0;
     /* A task that runs in long bursts must leave credit for those that run briefly. */
     u64 need_ns = min(2 * burst_ns, URGENT_CREDIT_NS_MAX - 1);
     core->urgent_need_ns = core->has_urgent_waker ? min(core->urgent_need_ns, need_ns) : need_ns;
@@ -375,7 +412,7 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
         scx_bpf_kick_cpu(cpu, SCX_KICK_IDLE);
         return 0;
     }
-    bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot, burst_ns);
+    bool preempts = flags & SCX_ENQ_WAKEUP && preempt_for_waker(core, cpu, slot, burst_ns);
     /* System tasks may be waiting for a lock that was just handed to this task. */
     if (may_hold_lock && !preempts && core->winner && core->winner != slot &&
         !core->has_pending_advance && unspent_cost(job) > 0 &&
@@ -469,8 +506,15 @@ SEC("struct_ops/yield") int on_yield(u64 *args)
 {
     struct task_struct *p = (void *)args[0];
     struct core *core = core_of(scx_bpf_task_cpu(p));
-    if (core && core->turn == TURN_WON)
-        core->winner = SYSTEM;
+    struct job *job = core && core->turn == TURN_WON ? job_at(core->running_winner) : 0;
+    struct task *task = state_of(p);
+    if (core && job && task) {
+        /* Leave only what this turn has used, which `end_turn` subtracts. */
+        struct account *account = account_at(core, job->bidder);
+        s64 used_ns = p->se.sum_exec_runtime - task->charged_ns;
+        if (account->remaining_ns > used_ns)
+            account->remaining_ns = used_ns;
+    }
     p->scx.slice = 0;
     return false;
 }
