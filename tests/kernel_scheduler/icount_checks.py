@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import RESERVE_PPM, Testbed, cpu_stat_ns
+from kernel_scheduler.testbed import RESERVE_PPM, SEED, Testbed, cpu_stat_ns
+from maxwell.engine.kernel import loader
 
 require_outer_guest()
 
@@ -212,3 +213,13 @@ def test_resumed_slices_take_nothing_from_a_busy_job(behaviour):
     print(f"the busy job had {used[busy] / sum(used.values()):.1%}")
     assert busy_ns >= 2.8 * MS
     assert sleeper_ns <= 3.3 * MS
+
+
+def test_ejection_for_an_error_keeps_the_dump(monkeypatch):
+    """The program wakes a CPU that does not exist, which Linux treats as an error."""
+    monkeypatch.setattr(loader, "possible_cpu_count", lambda: 2)
+    with loader.BpfScheduler.load(cpus=[0], seed=SEED, temperature_log2=2) as scheduler:
+        time.sleep(0.5)
+        assert "invalid CPU 1" in scheduler.exit_reason
+        assert "invalid CPU 1" in scheduler.exit_dump
+        assert "Backtrace" in scheduler.exit_dump

@@ -358,6 +358,7 @@ def test_ejection_falls_back_to_the_freezer(tmp_path: Path) -> None:
         assert ended.outcome == "bankrupt"
     (ejected,) = node.events("scheduler_ejected")
     assert "sysrq" in ejected["reason"].lower()
+    assert ejected["dump"] == ""
     assert {event["process"] for event in node.events("scheduler_fallback")} >= {"low", "high"}
     assert "Linux ejected the kernel scheduler" in node.log
 

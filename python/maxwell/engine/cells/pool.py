@@ -94,6 +94,11 @@ class CellPool:
         """Linux's reason for ejecting the kernel scheduler, if it has."""
         return None
 
+    @property
+    def ejection_dump(self) -> str:
+        """Linux's diagnostics, if it has ejected the kernel scheduler for an error."""
+        return ""
+
     def watch(self, source: int) -> None:
         """Registers an additional file descriptor that wakes `wait` when readable."""
         self._selector.register(source, selectors.EVENT_READ)

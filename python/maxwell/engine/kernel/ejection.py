@@ -32,7 +32,8 @@ class EjectionMonitor(Subsystem):
             return
         self._is_logged = True
         engine = self._engine
-        engine.journal.event("scheduler_ejected", engine.clock.elapsed_ns, reason=reason)
+        dump = self._cells.ejection_dump
+        engine.journal.event("scheduler_ejected", engine.clock.elapsed_ns, reason=reason, dump=dump)
         engine.warn(
             f"Linux ejected the kernel scheduler ({reason}); jobs use the freezer until the node "
             "restarts"

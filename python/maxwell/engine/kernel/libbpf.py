@@ -30,6 +30,7 @@ _SIGNATURES: Final[dict[str, tuple[type | None, list[type]]]] = {
     "bpf_map__set_max_entries": (c_int, [c_void_p, c_uint32]),
     "bpf_map__attach_struct_ops": (c_void_p, [c_void_p]),
     "bpf_link__destroy": (c_int, [c_void_p]),
+    "bpf_map_lookup_elem": (c_int, [c_int, c_void_p, c_void_p]),
     "bpf_map_update_elem": (c_int, [c_int, c_void_p, c_void_p, c_uint64]),
     "bpf_map_delete_elem": (c_int, [c_int, c_void_p]),
 }
@@ -119,6 +120,12 @@ class BpfObject:
     def value_bytes(self, name: str) -> int:
         """Returns the size of a map's values."""
         return _call(f"inspect the BPF map {name}", "bpf_map__value_size", self._map(name))
+
+    def lookup(self, name: str, key: bytes) -> bytes:
+        """Returns an element of a map."""
+        value = ctypes.create_string_buffer(self.value_bytes(name))
+        _call(f"read the BPF map {name}", "bpf_map_lookup_elem", self.descriptor(name), key, value)
+        return value.raw
 
     def update(self, name: str, key: bytes, value: bytes) -> None:
         """Inserts or replaces an element of a map."""

@@ -129,6 +129,14 @@ class BpfScheduler:
         """Linux's reason for detaching the scheduler; None while it is attached."""
         return self.maps.exit_reason
 
+    @property
+    def exit_dump(self) -> str:
+        """Linux's description of the run queues if it detached the scheduler for an error."""
+        if not self._program.handle:
+            return ""
+        text = self._program.lookup("dump", struct.pack("=I", 0))
+        return text.partition(b"\0")[0].decode(errors="replace")
+
     def register(self, cgroup: Path, account: int) -> int:
         """Makes a cgroup and its descendants a job, and returns the job's slot.
 

@@ -79,6 +79,10 @@ class KernelCellPool(CellPool):
         return self._bpf.exit_reason
 
     @property
+    def ejection_dump(self) -> str:
+        return self._bpf.exit_dump
+
+    @property
     def active_scheduler(self) -> SchedulerName:
         return "kernel" if self.ejection_reason is None else "freezer"
 

@@ -26,7 +26,7 @@ struct task_struct {
     struct sched_ext_entity scx;
     struct css_set *cgroups;
 } RELOCATABLE;
-struct scx_exit_info { const char *reason; char *msg; } RELOCATABLE;
+struct scx_exit_info { const char *reason; char *msg, *dump; } RELOCATABLE;
 struct bpf_timer { u64 opaque[2]; } __attribute__((aligned(8)));
 
 typedef void (*operation)(void);

@@ -7,6 +7,7 @@
 /* Slot 0 stands for system tasks. A slot is also the ID of its job's dispatch queue. */
 #define JOBS_MAX BIDDERS_MAX
 #define SYSTEM 0
+#define DUMP_BYTES 32768
 #define WORD_OFFSET(type, field) (__builtin_offsetof(struct type, field) / 8)
 
 struct settings {
@@ -127,6 +128,8 @@ struct settings settings;
 ARRAY(jobs, MAP_NUMBER(value_size, sizeof(struct job)), JOBS_MAX, BPF_F_MMAPABLE);
 ARRAY(cores, MAP_NUMBER(value_size, sizeof(struct core)), 1, BPF_F_MMAPABLE);
 ARRAY(trace, MAP_NUMBER(value_size, sizeof(struct decision)), 1, BPF_F_MMAPABLE);
+/* Linux's description of the run queues when it ejected the scheduler for an error. */
+ARRAY(dump, MAP_NUMBER(value_size, DUMP_BYTES), 1, 0);
 
 /* One timer per CPU, and a last one for periodic work. */
 struct {

@@ -579,6 +579,10 @@ SEC("struct_ops/exit") int on_exit(u64 *args)
     struct scx_exit_info *info = (void *)args[0];
     bpf_probe_read_kernel_str(settings.exit_reason, sizeof(settings.exit_reason), info->reason);
     bpf_probe_read_kernel_str(settings.exit_message, sizeof(settings.exit_message), info->msg);
+    u32 index = 0;
+    char *text = bpf_map_lookup_elem(&dump, &index);
+    if (text)
+        bpf_probe_read_kernel_str(text, DUMP_BYTES, info->dump);
     __sync_fetch_and_or(&settings.is_ejected, 1);
     return 0;
 }
