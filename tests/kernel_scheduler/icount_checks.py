@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from kernel_scheduler.guard import require_outer_guest
+from kernel_scheduler.probe_programs import loaded_program
 from kernel_scheduler.testbed import RESERVE_PPM, SEED, Testbed, cpu_stat_ns
 from maxwell.engine.kernel import loader
 
@@ -223,3 +224,24 @@ def test_ejection_for_an_error_keeps_the_dump(monkeypatch):
         assert "invalid CPU 1" in scheduler.exit_reason
         assert "invalid CPU 1" in scheduler.exit_dump
         assert "Backtrace" in scheduler.exit_dump
+
+
+def test_requested_speed_follows_the_load():
+    with loaded_program("requested_speed") as (memory, step), Testbed() as bed:
+
+        def speed():
+            for _ in range(5):  # An idle CPU reports only when it is woken.
+                time.sleep(0.02)
+            step()
+            return int.from_bytes(memory[:4], "little")
+
+        job = bed.job(2)
+        bed.spawn("spin", job.cgroup)
+        idle = speed()
+        bed.start()
+        busy = speed()
+        bed.freeze()
+        idle_again = speed()
+    print(f"of 1,024, the scheduler requested {idle} idle, {busy} busy and {idle_again} idle again")
+    assert max(idle, idle_again) < 512
+    assert busy == 1_024

@@ -7,24 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from build_bpf import compile_bpf
 from maxwell._native import BPF_JOB_SLOTS, SchedulerMaps
 from maxwell.util.syscalls import memfd_create
 from support.guests import REPOSITORY
 from support.siphash import cell_key
 
 SOURCE = Path(__file__).with_name("replay.c")
-OBJECT = REPOSITORY / "build" / "bpf" / "replay.bpf.o"
 SCENARIOS = json.loads((REPOSITORY / "vectors" / "auction.json").read_text())["scenarios"]
 DRAW, WAKE, SLEEP, PEEK, COMMIT, INSPECT = range(6)
 _TABLES = slice(39 * 8, (39 + 3 + 2 * 64 + 3 * 256) * 8)
 _NO_BIDDER = 2**64 - 1
-
-
-def build_object():
-    """Compiles replay.c for the guest, which has no compiler."""
-    OBJECT.parent.mkdir(parents=True, exist_ok=True)
-    OBJECT.write_bytes(compile_bpf(SOURCE))
 
 
 class CAuction:

@@ -6,7 +6,7 @@ CPUs. Pass `-s` to follow the progress inside the guest and to see the measured 
 
 import pytest
 
-from kernel_scheduler.replay import build_object
+from kernel_scheduler.probe_programs import build_program
 from vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
 
 # The environment is that of tests/conftest.py, whose imports take too long under emulation.
@@ -21,7 +21,9 @@ def run_checks(tmp_path):
     def run(guest_type, modules, selection=""):
         paths = [f"tests/kernel_scheduler/{name}_checks.py" for name in modules]
         if "vector" in modules:
-            build_object()
+            build_program("replay")
+        if "icount" in modules:
+            build_program("requested_speed")
         with boot(tmp_path, guest_type=guest_type) as guest:
             guest.assert_tests_pass(*OPTIONS, *paths, "-k", selection, environ=ENVIRONMENT)
 

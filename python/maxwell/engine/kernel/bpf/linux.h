@@ -55,6 +55,7 @@ struct sched_ext_ops {
 #define SCX_DEQ_SLEEP 1
 #define SCX_KICK_IDLE 1
 #define SCX_KICK_PREEMPT 2
+#define SCX_CPUPERF_ONE 1024
 #define SCX_DSQ_LOCAL (1ull << 63 | 2)
 
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
@@ -70,6 +71,8 @@ static long (*const bpf_timer_start)(struct bpf_timer *, u64 ns, u64 flags) = (v
 extern struct cgroup *bpf_cgroup_ancestor(struct cgroup *, int level) KFUNC;
 extern void bpf_cgroup_release(struct cgroup *) KFUNC;
 extern u32 bpf_cpumask_any_distribute(const struct cpumask *) KFUNC;
+extern u32 scx_bpf_cpuperf_cur(s32 cpu) KFUNC;
+extern void scx_bpf_cpuperf_set(s32 cpu, u32 performance) KFUNC;
 extern s32 scx_bpf_create_dsq(u64 queue, s32 node) KFUNC;
 extern void scx_bpf_kick_cpu(s32 cpu, u64 flags) KFUNC;
 extern s32 scx_bpf_pick_idle_cpu(const struct cpumask *, u64 flags) KFUNC;

@@ -89,6 +89,7 @@ struct core {
     s64 urgent_credit_ns; /* earned while system tasks run, and spent by urgent turns */
     s64 urgent_need_ns;   /* the credit that the urgent waker requires */
     u64 deadline_ns, next_sweep_ns, next_worker_turn_ns;
+    u64 load_start_ns, busy_ns; /* the window of the next report to the frequency governor */
     struct slot_set overdue;
     struct ring_entry entries[JOBS_MAX];
     struct account accounts[BIDDERS_MAX];

@@ -20,6 +20,7 @@
 #define TICK_NS_MAX 10000000
 #define SWITCH_NS_MAX 50000000
 #define PERIOD_NS 100000000
+#define LOAD_WINDOW_NS 10000000
 #define WATCHDOG_MS 30000
 /* Jobs' own cgroups are at most this deep. Their descendants may be at any depth. */
 #define CGROUP_LEVEL_MAX 32
@@ -147,6 +148,7 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
     u64 ns = total_ns - task->charged_ns;
     u32 slot = task->running_slot;
     struct job *job = job_at(slot);
+    core->busy_ns += ns;
     task->charged_ns = total_ns;
     task->is_running = false;
     core->deadline_ns = 0;
@@ -187,6 +189,22 @@ INLINE void start_running(struct task_struct *p, struct task *task, struct core 
     if (p->se.sum_exec_runtime - task->charged_ns > SWITCH_NS_MAX)
         task->charged_ns = p->se.sum_exec_runtime;
     p->scx.slice = begin_turn(core, scx_bpf_task_cpu(p), task, slot, p->nr_cpus_allowed);
+}
+
+/* Tells the schedutil governor how much of the CPU's top speed its recent work needed. Without
+ * this, Linux requests the top speed at all times. */
+GLOBAL int report_load(struct core *core, u32 cpu, u64 now)
+{
+    if (!core || now - core->load_start_ns < LOAD_WINDOW_NS)
+        return 0;
+    u64 elapsed_ns = now - core->load_start_ns;
+    /* A CPU that was hardly ever idle may need any higher speed. */
+    bool is_saturated = core->busy_ns >= elapsed_ns - elapsed_ns / 8;
+    u64 needed = core->busy_ns * scx_bpf_cpuperf_cur(cpu) / elapsed_ns;
+    scx_bpf_cpuperf_set(cpu, is_saturated ? SCX_CPUPERF_ONE : min(needed, SCX_CPUPERF_ONE));
+    core->load_start_ns = now;
+    core->busy_ns = 0;
+    return 0;
 }
 
 /* --- choosing the next task ----------------------------------------------------------------- */
@@ -263,6 +281,7 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
 {
     u64 now = bpf_ktime_get_ns(), worker = core->worker_slot;
     u32 choice = NOTHING;
+    report_load(core, cpu, now);
     if (now >= core->next_sweep_ns) {
         core->next_sweep_ns = now + SWEEP_NS;
         sweep(core);
