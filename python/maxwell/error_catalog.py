@@ -707,9 +707,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "a running VM continues but cannot be suspended, and a suspended VM cannot resume."
     ),
     "MX2200": (
-        "`--scheduler kernel` requires sched_ext, which is missing or too old. Boot Linux 6.13 "
-        "or later with `CONFIG_SCHED_CLASS_EXT=y`, or use the freezer. `maxwell doctor` lists "
-        "every unmet requirement of the kernel scheduler."
+        "`--scheduler kernel` requires sched_ext, which is missing, too old or disabled. Boot "
+        "Linux 6.13 or later with `CONFIG_SCHED_CLASS_EXT=y` and without `isolcpus=`, or use the "
+        "freezer. `maxwell doctor` lists every unmet requirement of the kernel scheduler."
     ),
     "MX2201": (
         "The kernel has no BTF type information, which libbpf needs to load the kernel scheduler. "
@@ -721,7 +721,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX2203": (
         "The kernel scheduler is loaded with the system's `libbpf.so.1`, which is missing or older "
-        "than version 1.4."
+        "than version 1.3."
     ),
     "MX2204": (
         "The kernel scheduler identifies jobs by their cgroup v2 directory. `/sys/fs/cgroup` must "

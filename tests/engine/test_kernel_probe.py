@@ -19,12 +19,14 @@ from support.program import assert_refused, maxwell
 STATE = "sys/kernel/sched_ext/state"
 BTF = "sys/kernel/btf/vmlinux"
 CONTROLLERS = "sys/fs/cgroup/cgroup.controllers"
+ISOLATED = "sys/devices/system/cpu/isolated"
 RELEASE = "proc/sys/kernel/osrelease"
 STATUS = "proc/self/status"
 NAMESPACE = "proc/self/ns/pid"
 SUPPORTED: dict[str, str | None] = {
     STATE: "disabled\n",
     BTF: "",
+    ISOLATED: "\n",
     CONTROLLERS: "cpu memory pids\n",
     STATUS: "CapInh:\t0000000000000000\nCapEff:\t000001ffffffffff\n",
     NAMESPACE: "pid:[4026531836]",
@@ -40,7 +42,7 @@ def fake_host(root: Path, files: dict[str, str | None], **fields: object) -> Hos
             path.parent.mkdir(parents=True, exist_ok=True)
             path.symlink_to(text) if name == NAMESPACE else path.write_text(text)
     paths = HostPaths(sysfs=root / "sys", procfs=root / "proc")
-    return Host(paths=paths, cpus=2, libbpf_version=(1, 4), meter="")._replace(**fields)
+    return Host(paths=paths, cpus=2, libbpf_version=(1, 3), meter="")._replace(**fields)
 
 
 @pytest.mark.parametrize("capabilities", ["000001ffffffffff", "000000c000000000"])
@@ -52,11 +54,12 @@ ATTACHED = {STATE: "enabled\n", "sys/kernel/sched_ext/root/ops": "lavd\n"}
 UNMET: dict[str, tuple[dict[str, str | None], dict[str, object], str, str]] = {
     "no-sched-ext": ({STATE: None}, {}, "MX2200", "has no sched_ext"),
     "old-kernel": ({RELEASE: "6.12.43+deb13\n"}, {}, "MX2200", "Linux 6.12.43.* outdated"),
+    "isolcpus": ({ISOLATED: "2-3\n"}, {}, "MX2200", r"isolated \(2-3\)"),
     "no-btf": ({BTF: None}, {}, "MX2201", "BTF"),
     "unprivileged": ({STATUS: "CapEff:\t0000000000000000\n"}, {}, "MX2202", "root"),
     "only-cap-bpf": ({STATUS: "CapEff:\t0000008000000000\n"}, {}, "MX2202", "CAP_PERFMON"),
     "no-libbpf": ({}, {"libbpf_version": None}, "MX2203", "not installed"),
-    "old-libbpf": ({}, {"libbpf_version": (1, 1)}, "MX2203", "1.1 is too old"),
+    "old-libbpf": ({}, {"libbpf_version": (1, 2)}, "MX2203", "1.2 is too old"),
     "cgroup-v1": ({CONTROLLERS: None}, {}, "MX2204", "cgroup v2"),
     "other-meter": ({}, {"meter": "process-group"}, "MX2204", "MAXWELL_METER"),
     "container": ({NAMESPACE: "pid:[4026532201]"}, {}, "MX2205", "PID namespace"),

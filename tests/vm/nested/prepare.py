@@ -34,7 +34,7 @@ def libbpf_path() -> Path:
 
 
 def ensure_libbpf() -> None:
-    """Downloads libbpf 1.4 or later, built for the host's C library, which the guest also uses."""
+    """Downloads libbpf 1.3 or later, built for the host's C library, which the guest also uses."""
     with locked("libbpf"), staging_directory() as staging:
         if libbpf_path().exists():
             return

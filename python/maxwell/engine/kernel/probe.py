@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 LINUX_VERSION_MIN: Final = (6, 13)
 """Linux 6.13 renamed the sched_ext functions that the program calls."""
-LIBBPF_VERSION_MIN: Final = (1, 4)
+LIBBPF_VERSION_MIN: Final = (1, 3)
+"""libbpf 1.3 added the name suffixes with which the program declares two forms of a function."""
 DETACH_TIMEOUT_S: Final = 5.0
 """How long to wait while Linux unloads another scheduler, such as that of a crashed daemon."""
 _INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
@@ -74,8 +75,8 @@ def unmet_requirements(host: Host, cells: int) -> Iterator[NodeError]:
         yield NodeError(
             f"libbpf {found}",
             code="MX2203",
-            hint="install libbpf 1.4 or later: the package `libbpf1` on Debian 13 or in "
-            "bookworm-backports",
+            hint="install libbpf 1.3 or later: the package `libbpf1` on Ubuntu 24.04, on Debian 13 "
+            "or in bookworm-backports",
         )
     if host.sched_ext_state not in (None, "disabled"):
         name = _read(host.paths.sysfs / "kernel/sched_ext/root/ops") or "unknown"
@@ -104,6 +105,12 @@ def _check_kernel(host: Host) -> Iterator[NodeError]:
             code="MX2200",
             hint="boot Linux 6.13 or later with CONFIG_SCHED_CLASS_EXT=y, such as Debian 13's "
             "backports kernel",
+        )
+    if isolated := _read(sysfs / "devices/system/cpu/isolated"):
+        yield NodeError(
+            f"Linux disables sched_ext while CPUs are isolated ({isolated})",
+            code="MX2200",
+            hint="boot without `isolcpus=`",
         )
     if not os.path.exists(sysfs / "kernel/btf/vmlinux"):
         yield NodeError(
