@@ -82,6 +82,7 @@ struct core {
     u32 turn, advance_ns, has_pending_advance, sweep_count;
     u32 has_urgent_waker; /* a waking job has asked for an auction ahead of system tasks */
     u32 is_urgent_turn;
+    u32 is_idle;    /* nothing has been run or queued locally since a dispatch found no task */
     u32 is_resumed; /* the current slice was set aside earlier */
     /* A stack of the winners that waking jobs have displaced. They resume before any auction. */
     u32 displaced_count, displaced[DISPLACED_MAX];
@@ -109,6 +110,7 @@ struct task {
     u32 cgroup_slot, running_slot, queued_slot, exiting_slot;
     u32 offers[OFFERS_MAX]; /* 2 (cpu + 1) + sweep parity; zero if unused */
     bool is_running, is_interrupted, is_overdue, slept_uninterruptibly;
+    bool has_idle_cpu; /* `select_cpu` claimed one for the current wake-up */
 };
 
 struct decision { u64 cpu, winner, runner_up, bidders, price_ppm; };

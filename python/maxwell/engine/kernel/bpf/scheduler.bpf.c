@@ -97,6 +97,7 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
     u64 advance_ns = core->advance_ns;
     core->advance_ns = core->deadline_ns = 0;
     core->running_winner = has_won ? slot : SYSTEM;
+    core->is_idle = false;
     task->is_running = true;
     task->running_slot = slot;
     if (has_won) {
@@ -304,6 +305,7 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
         choice = choose_system_task(is_system_task_runnable);
     if (choice == NOTHING && (core->changed.summary | core->overdue.summary | core->auction.racing))
         scx_bpf_kick_cpu(cpu, 0);
+    core->is_idle = choice == NOTHING;
     return choice;
 }
 
@@ -363,6 +365,13 @@ INLINE void enqueue_system_task(struct task_struct *p, struct task *task, struct
     u64 earliest = settings.system_vtime - settings.slice_ns;
     if ((s64)(task->vtime - earliest) < 0)
         task->vtime = earliest;
+    /* Most wake-ups on a large machine find an idle CPU, and need not lock the shared queue. */
+    bool has_best_cpu = task->has_idle_cpu || p->nr_cpus_allowed == 1;
+    if (flags & SCX_ENQ_WAKEUP && has_best_cpu && core->is_idle) {
+        core->is_idle = false;
+        queue_insert(p, SCX_DSQ_LOCAL, settings.slice_ns, flags);
+        return;
+    }
     queue_insert_by_vtime(p, SYSTEM, settings.slice_ns, task->vtime, flags);
     if (flags & SCX_ENQ_WAKEUP) {
         bool preempts = core->turn != TURN_SYSTEM && core->system_ns < SYSTEM_LEAD_NS;
@@ -394,8 +403,13 @@ INLINE void offer_task(struct task_struct *p, struct task *task, u32 slot)
 
 SEC("struct_ops/select_cpu") s32 on_select_cpu(u64 *args)
 {
+    struct task_struct *p = (void *)args[0];
+    struct task *task = state_of(p);
     bool is_idle = false;
-    return scx_bpf_select_cpu_dfl((void *)args[0], args[1], args[2], &is_idle);
+    s32 cpu = scx_bpf_select_cpu_dfl(p, args[1], args[2], &is_idle);
+    if (task)
+        task->has_idle_cpu = is_idle;
+    return cpu;
 }
 
 SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
