@@ -252,7 +252,8 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
 def test_installed_package_runs_a_command_a_node_job_and_a_race(
     environment: Path, tmp_path: Path
 ) -> None:
-    variables = shell_environment(environment, tmp_path)
+    # The node's socket path must be short, and that of the home directory is near the limit.
+    variables = shell_environment(environment, tmp_path) | {"XDG_STATE_HOME": str(tmp_path)}
 
     def maxwell(*arguments: str) -> str:
         argv = ["maxwell", *arguments]
