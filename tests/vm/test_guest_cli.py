@@ -44,7 +44,7 @@ MANY = "".join(f"{number}\n" for number in range(300))
 
 
 class Outcome(NamedTuple):
-    """What a program did, without the wording of its messages."""
+    """The observable result of a program, without the wording of its messages."""
 
     status: int
     output: object

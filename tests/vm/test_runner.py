@@ -1,4 +1,4 @@
-"""What the VM runner reports when its command exits."""
+"""Tests the VM runner's report of its command's exit."""
 
 from unittest.mock import MagicMock
 
