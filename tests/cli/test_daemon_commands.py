@@ -70,6 +70,20 @@ def test_processes_are_listed(node: ApiFixture, maxwell: Maxwell) -> None:
     assert (shown["name"], shown["balance_credits"]) == ("agent", 5_000_000)
 
 
+def test_ps_with_names_requests_only_those(node: ApiFixture, maxwell: Maxwell) -> None:
+    node.engine.add("agent")
+    node.engine.add("other")
+    node.engine.add("old", outcome="bankrupt", state="dead")
+    lines = maxwell("ps", "old", "agent", "old").out.splitlines()
+    assert [line.split()[0] for line in lines] == ["name", "old", "agent"]
+    assert [p["name"] for p in json.loads(maxwell("ps", "--json", "agent").out)] == ["agent"]
+    assert not any(isinstance(v, messages.ListProcesses) for v in node.engine.requests)
+    result = maxwell("ps", "-q", "missing", "agent")
+    assert (result.out, result.code) == ("agent\n", maxwell("ps", "missing").code)
+    assert result.code != 0
+    assert "missing" in result.err
+
+
 def test_input_path_is_relative_to_current_directory(
     node: ApiFixture, maxwell: Maxwell, here: Path
 ) -> None:

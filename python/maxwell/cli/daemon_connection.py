@@ -30,11 +30,11 @@ json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 def complete_node_process(
     context: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Completes process names, including exited ones for `logs`, `why` and `wait`."""
+    """Completes process names, including exited ones for the commands that accept them."""
     del param
     try:
         with connect(context.params.get("node")) as node:
-            listed = node.processes(ended=context.info_name in ("logs", "why", "wait"))
+            listed = node.processes(ended=context.info_name in ("logs", "ps", "why", "wait"))
     except MaxwellError:
         return []
     return [

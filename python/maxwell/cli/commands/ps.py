@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import (
+    complete_node_process,
+    connect,
+    for_each,
+    json_option,
+    node_option,
+    print_json,
+)
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 
@@ -16,34 +23,43 @@ if TYPE_CHECKING:
 
 
 @click.command()
+@click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=complete_node_process)
 @click.option("-a", "--all", "ended", is_flag=True, help="Include exited processes.")
 @json_option
 @node_option
 @common_options
 @click.pass_obj
-def command(settings: Settings, *, ended: bool, json: bool, node: str | None) -> int:
+def command(
+    settings: Settings, *, names: tuple[str, ...], ended: bool, json: bool, node: str | None
+) -> int:
     """List a node's processes with their state, energy use and balance.
+
+    With names, lists only those processes or batches, even if they have exited.
 
     With --quiet, prints only names. For example, `maxwell kill $(maxwell ps -q)` kills all
     processes.
     """
     with connect(node) as client:
-        processes = client.processes(ended=ended)
+        if names:
+            unique = tuple(dict.fromkeys(names))
+            processes, code = for_each(unique, lambda name: client.process(name).info())
+        else:
+            processes, code = client.processes(ended=ended), 0
     if json:
         print_json(processes)
     elif settings.quiet:
         from maxwell.config.batches import split_member_name
 
         # Killing a batch kills its jobs, so listing both would make `kill` fail on the jobs.
-        counts = {p.name: p.batch.count for p in processes if p.batch and not ended}
+        counts = {p.name: p.batch.count for p in processes if p.batch and not (ended or names)}
         for process in processes:
             batch, index = split_member_name(process.name)
             if not 0 < index <= counts.get(batch, 0):
                 sys.stdout.write(f"{process.name}\n")
-    else:
+    elif processes or not names:
         from maxwell.observe.process_list_format import process_lines
 
         sys.stdout.writelines(
             f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))
         )
-    return 0
+    return code
