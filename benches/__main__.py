@@ -28,6 +28,7 @@ BENCHES: Final = (
     "startup",
     "command",
     "node",
+    "agents",
     "multicore",
     "schedulers",
     "microvm",

@@ -57,7 +57,6 @@ def measure(directory: Path, count: int) -> None:
         pids = daemon_pids(node)
         before_s = {name: cpu_s([pid]) for name, pid in pids.items()}
         command = ["sh", "-c", "echo $MAXWELL_INDEX >> journal"]
-        # A provider key in the environment would start a model gateway for each job.
         env = {"PATH": "/usr/bin:/bin"}
         batch = node.submit(command, cwd=directory, env=env, count=count, parallel=PARALLEL)
         while (status := batch.info()).outcome is None:
@@ -74,7 +73,7 @@ def measure(directory: Path, count: int) -> None:
         what=f"wall time per job, {count:,} short commands with --parallel {PARALLEL}",
         peer="GNU parallel",
         peer_value=baseline_ms,
-        times_peer=2,
+        times_peer=1,
     )
     emit(
         "batch_miscounted",

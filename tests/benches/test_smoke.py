@@ -16,6 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 EXTENDED = {
+    "agents",
     "batch",
     "cluster",
     "metering",
@@ -42,7 +43,7 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["batch"]
+    names = ["agents", "batch"]
     names += ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
