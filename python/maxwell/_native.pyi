@@ -241,6 +241,12 @@ class Slots:
     def read_many(self, slots: list[int]) -> list[Slot]:
         """Returns a consistent snapshot of the usage counters at each of the given indexes."""
 
+    def watch(self, slot: int, seen: Slot, rent: int) -> None:
+        """Watches index `slot` for activity, or more than `rent` credits of rent, since `seen`."""
+
+    def take_changed(self) -> list[int]:
+        """Returns the watched indexes that have changed, and stops watching them."""
+
 @final
 class Measurement:
     """Resource usage and output of a guest that ran standalone, without an auction."""

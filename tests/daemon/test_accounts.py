@@ -40,7 +40,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> AccountFixture:
     now = [0.0]
     monkeypatch.setattr(accounts, "time", SimpleNamespace(monotonic=lambda: now[0]))
     rows = Rows()
-    processes = SimpleNamespace(current={})
+    processes = SimpleNamespace(by_account={})
     engine = cast("Any", SimpleNamespace(economy=economy, processes=processes))
     book = AccountManager(engine, cast("Any", SimpleNamespace(accounts=rows)))
     return AccountFixture(book, economy, rows, now)

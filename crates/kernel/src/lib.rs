@@ -40,6 +40,7 @@ pub mod shared_state;
 mod shared_words;
 mod signal_mask;
 pub mod slice_budget;
+pub mod slot_watch;
 pub mod standalone_runner;
 pub mod timer_wheel;
 pub mod wasi;

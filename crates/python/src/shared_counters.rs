@@ -1,8 +1,10 @@
 //! Python bindings for the shared-memory table of purses and usage counters.
 
 use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use maxwell_kernel::shared_counters;
+use maxwell_kernel::slot_watch::{Activity, SlotWatch};
 use pyo3::prelude::*;
 
 use crate::errors::{call_without_gil, to_py};
@@ -83,18 +85,28 @@ slot!(
 
 /// The shared-memory table that holds all slots of a run.
 #[pyclass(frozen, module = "maxwell._native")]
-pub(crate) struct Slots(shared_counters::Slots);
+pub(crate) struct Slots(shared_counters::Slots, Mutex<SlotWatch>);
+
+impl Slots {
+    fn new(slots: shared_counters::Slots) -> Self {
+        Self(slots, Mutex::default())
+    }
+
+    fn watched(&self) -> MutexGuard<'_, SlotWatch> {
+        self.1.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 #[pymethods]
 impl Slots {
     #[staticmethod]
     fn create(py: Python<'_>, path: PathBuf, capacity: usize) -> PyResult<Self> {
-        call_without_gil(py, move || shared_counters::Slots::create(&path, capacity)).map(Self)
+        call_without_gil(py, move || shared_counters::Slots::create(&path, capacity)).map(Self::new)
     }
 
     #[staticmethod]
     fn open(py: Python<'_>, path: PathBuf) -> PyResult<Self> {
-        call_without_gil(py, move || shared_counters::Slots::open(&path)).map(Self)
+        call_without_gil(py, move || shared_counters::Slots::open(&path)).map(Self::new)
     }
 
     #[getter]
@@ -118,5 +130,17 @@ impl Slots {
 
     fn read_many(&self, slots: Vec<usize>) -> PyResult<Vec<Slot>> {
         slots.into_iter().map(|slot| self.read(slot)).collect()
+    }
+
+    fn watch(&self, slot: usize, seen: &Slot, rent: u64) {
+        let &Slot { pid, state, energy_uj, tax, sent, staked, .. } = seen;
+        let activity = Activity { pid, state, energy_uj, tax, sent, staked };
+        if slot < self.0.capacity() {
+            self.watched().add(slot, activity, seen.rent.saturating_add(rent));
+        }
+    }
+
+    fn take_changed(&self) -> Vec<usize> {
+        self.watched().take_changed(&self.0)
     }
 }

@@ -18,6 +18,7 @@ from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.gap_billing import bill_gap
+from maxwell.engine.core.idle_jobs import IdleJobs
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.temp_dirs import WorkDir, child_environment
@@ -161,9 +162,12 @@ class AuctionEngine(Engine):
         # A process that is placed again gets a new slot; slot 0 stays empty.
         capacity = 1 + 2 * (len(fleet.processes) if processes_max is None else processes_max)
         last_pid = 0 if recovered is None else recovered.last_pid
-        self.processes = ProcessTable(
-            create_slots(self._workdir.slots, capacity), last_pid=last_pid
-        )
+        slots = create_slots(self._workdir.slots, capacity)
+        self.processes = ProcessTable(slots, last_pid=last_pid)
+        if not self._is_run:  # A run logs a sample of every process at each settlement.
+            self._idle_jobs = IdleJobs(
+                self.processes, slots, lambda entry: self.driver_of(entry.config).has_timer(entry)
+            )
         self._results = ResultSubsystem(self, self.processes)
         self.predictions = PredictionSubsystem(self, self._results, self._workdir.directory)
         for process in fleet.processes:
@@ -196,7 +200,7 @@ class AuctionEngine(Engine):
             self._limits,
             self.placement,
             EjectionMonitor(self, self.cell_pool),
-            PauseReserves(self),
+            PauseReserves(self, self.processes),
             requests,
             self.inferences,
             # Before the drivers, so that a result's stake is requested before its sender's exit.

@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.driver import driver_name
-from maxwell.engine.core.process_state import MOVED, ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import MOVED, TREND_NS, ExitStatus, ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.errors import GuestError
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
+    from maxwell.engine.core.idle_jobs import IdleJobs
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_table import ProcessTable
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 LARGE_FLEET_SIZE: Final = 64
 """Above this many processes, settlement and metrics run once a second, not every epoch."""
 LARGE_FLEET_SETTLE_EPOCHS: Final = 10
+RECOUNT_EPOCHS: Final = 600
+"""Interval between recounts of every ledger balance while settlements skip idle jobs."""
 
 
 class Engine(ABC):
@@ -81,6 +84,7 @@ class Engine(ABC):
         self.subsystems: tuple[Subsystem, ...] = ()
         self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}
         self._config_warnings: Sequence[str] = ()
+        self._idle_jobs: IdleJobs | None = None
 
     @property
     @abstractmethod
@@ -203,7 +207,19 @@ class Engine(ABC):
         slot = self.processes.slot(entry)
         if entry.is_alive:
             self.economy.ledger.settle(entry.pid, slot)
+            self.processes.wake(entry)
         return slot
+
+    def wake(self, entry: ProcessEntry) -> None:
+        """Includes a process in the next settlement, after a change that its meter may not show."""
+        self.processes.wake(entry)
+
+    def refresh(self, entry: ProcessEntry) -> ProcessEntry:
+        """Updates the usage that an idle process displays, and returns the process."""
+        now_ns = self.clock.elapsed_ns
+        if entry.is_alive and entry.slot is not None and now_ns - entry.seen_ns > TREND_NS:
+            entry.update_meter(now_ns, self.processes.slot(entry))
+        return entry
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Adds credits to a process's balance, deferred if the process is starting or moving."""
@@ -217,6 +233,7 @@ class Engine(ABC):
         """Sends a control message to the worker (cell) that schedules a process."""
         if entry.cell is not None:
             self.scheduler.send(entry.cell, message)
+            self.processes.wake(entry)
 
     def broadcast(self, message: Message) -> None:
         """Sends a control message to all worker processes."""
@@ -258,17 +275,30 @@ class Engine(ABC):
         counted = self.processes.known if self._is_run else self.processes.current
         if len(counted) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS:
             return
-        self.settle_all()
+        receipts = self.journal.receipts
+        if self._idle_jobs is None or (receipts and receipts.is_due(self.processes.live_count)):
+            self.settle_all()
+        else:
+            self._idle_jobs.wake_due()
+            self._settle_awake()
 
     def settle_all(self) -> None:
         """Records all spending, checks that the ledger balances and notifies the subsystems."""
+        for entry in list(self.processes.idle.values()):
+            self.processes.wake(entry)
+        self._settle_awake()
+
+    def _settle_awake(self) -> None:
         slots = self.processes.slots()
         for pid, slot in slots.items():
             self.processes.known[pid].update_meter(self.clock.elapsed_ns, slot)
             self.economy.ledger.settle(pid, slot)
-        self.economy.check(slots)
+        recounts = not self.processes.idle or self.epoch % RECOUNT_EPOCHS == 0
+        self.economy.check(slots, recounts=recounts)
         for subsystem in self.subsystems:
             subsystem.on_settlement(slots)
+        if self._idle_jobs is not None:
+            self._idle_jobs.rest(slots)
 
     # Process exit and shutdown.
 

@@ -145,6 +145,7 @@ class Placement(Subsystem):
             elif entry.revoking:
                 deferred.append((name, status))
             else:
+                self._processes.wake(entry)
                 self._engine.driver_of(entry.config).stop(entry, status)
         self._kills = deferred
 
@@ -198,8 +199,7 @@ class Placement(Subsystem):
 
     def _waits_for_funds(self, entry: ProcessEntry) -> bool:
         """Returns whether a process that its account cannot fund yet stays pending."""
-        batch = entry.config.batch
-        if batch and any(other.config.batch == batch for other in self._processes):
+        if entry.config.batch in self._processes.batch_sizes:
             return True  # The batch's running jobs refund their balances when they exit.
         return not _accepts_less(entry) and self._engine.economy.may_wait(entry)
 

@@ -806,8 +806,7 @@ class Ledger:
                 were never granted.
         """
         escrowed = self._book.total("sponsor") + self._book.total("request")
-        leased = 0
-        seen: set[ProcessId] = set()
+        leased = self._book.total("lease")
         for process, slot in by_process(slots):
             lease = self._leases.get(process)
             if lease is None:
@@ -821,7 +820,7 @@ class Ledger:
                 continue
             check_slot(process, slot)
             check_monotone(process, lease, slot)
-            seen.add(process)
+            leased -= self.lease_balance(process)
             escrowed += slot.escrow + slot.bond + slot.stake
             leased += (
                 slot.purse
@@ -834,11 +833,6 @@ class Ledger:
                 + (slot.staked - lease.staked)
                 + slot.returned
             )
-        leased += sum(
-            self.lease_balance(process)
-            for process, lease in self._leases.items()
-            if lease.is_open and process not in seen
-        )
         return Credits(
             minted=self._book.minted,
             held=self._book.total("account") + self.treasury(),
@@ -849,17 +843,19 @@ class Ledger:
             expired=self._book.balance(EXPIRED),
         )
 
-    def check(self, slots: Slots) -> None:
-        """Verifies credit conservation across the ledger and per-process counters. O(balances).
+    def check(self, slots: Slots, *, recounts: bool = True) -> None:
+        """Verifies credit conservation across the ledger and per-process counters.
 
         `totals` takes process balances from the workers' counters in `slots`, not from the ledger,
-        so this compares two independent counts.
+        so this compares two independent counts. `recounts` also verifies the running totals, which
+        takes time in proportion to the number of balances.
 
         Raises:
             InternalError: MX1302 if the balances do not sum to the minted total or a sponsor cannot
                 cover its reservations; MX1303 or MX1304 as in `totals`.
         """
-        self._book.check()
+        if recounts:
+            self._book.check()
         self._check_promises()
         totals = self.totals(slots)
         if not totals.conserved:

@@ -2,8 +2,9 @@
 
 import asyncio
 
-from agents import Agent, Runner, SQLiteSession, function_tool
 from openai import AsyncOpenAI
+
+from agents import Agent, Runner, SQLiteSession, function_tool
 
 
 @function_tool

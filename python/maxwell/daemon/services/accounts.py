@@ -76,12 +76,13 @@ class AccountManager:
 
     def record(self, name: str) -> api.Account:
         """Returns the status of one account."""
-        active = self._engine.processes.current.values()
+        groups = self._engine.processes.by_account.items()
+        active = (e for (account, _), group in groups if account == name for e in group.values())
         return api.Account(
             name=name,
             balance_credits=self._engine.economy.ledger.balance(name),
             share_ppm=self._shares[name],
-            processes=sum(e.config.account == name and not e.config.home_account for e in active),
+            processes=sum(not entry.config.home_account for entry in active),
         )
 
     def fund(self, name: str, credits: int) -> None:

@@ -227,7 +227,7 @@ class BatchManager:
         """Stops starting jobs, and returns whether shutdown may proceed."""
         if self._quiesce_deadline_s is None:
             self._quiesce_deadline_s = time.monotonic() + QUIESCE_TIMEOUT_S
-        is_busy = any(entry.config.batch for entry in self._engine.processes)
+        is_busy = bool(self._engine.processes.batch_sizes)
         return not is_busy or time.monotonic() >= self._quiesce_deadline_s
 
     def _save(self, batch: _Batch) -> None:
@@ -287,7 +287,7 @@ class BatchManager:
         spare = self._engine.economy.ledger.balance(config.account) - config.funds_uj
         if not 0 <= spare < len(active) * config.funds_uj:
             return spare >= 0  # The result does not depend on how many jobs are waiting.
-        funded = sum(entry.config.batch == config.name for entry in self._engine.processes)
+        funded = self._engine.processes.batch_sizes[config.name]
         return spare >= (len(active) - funded) * config.funds_uj
 
     def _start(self, batch: _Batch) -> bool:

@@ -462,15 +462,20 @@ class GrantManager:
     def _expire(self) -> None:
         self._checked_s = time.monotonic()
         now_s, grants = self._now_s, self._ledger.grants
-        active = [e for e in self._engine.processes.current.values() if e.config.account in grants]
-        for entry in active:
-            why = grants.invalid_reason(entry.config.account, now_s)
-            if why and entry.exit_status is None and entry.number not in self._terminating:
+        expired = [
+            (entry, why)
+            for (account, _), entries in self._engine.processes.by_account.items()
+            if account in grants and (why := grants.invalid_reason(account, now_s))
+            for entry in entries.values()
+        ]
+        for entry, why in expired:
+            if entry.exit_status is None and entry.number not in self._terminating:
                 self._terminating.add(entry.number)
                 self._kill(entry, ExitStatus("killed", "grant_ended", f"its grant {why}"))
-        self._terminating.intersection_update(entry.number for entry in active)
-        used = {grants.root_account(process.account) for process in self._processes()}
-        ended = [n for n in self._active if n not in used and grants.invalid_reason(n, now_s)]
+        self._terminating.intersection_update(entry.number for entry, _ in expired)
+        if ended := [name for name in self._active if grants.invalid_reason(name, now_s)]:
+            used = {grants.root_account(process.account) for process in self._processes()}
+            ended = [name for name in ended if name not in used]
         for name in ended[:CLOSE_BATCH_MAX]:
             self._close(name, self._active[name])
         for id_, expires_s in list(self._revoked_expiries.items()):

@@ -17,6 +17,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.energy.model import Provenance
+from maxwell.engine.core.process_state import PAUSED_STATE
 from maxwell.engine.core.process_state import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.units import format_power
@@ -69,7 +70,7 @@ class MetricsCollector:
 
     def sample(self) -> None:
         """Records the usage of active processes. Call once per accounting interval."""
-        self._usage.sample(self._engine.processes)
+        self._usage.sample(self._engine.processes.drain_settled())
 
     def record_exit(self, number: int, record: ProcessRecord) -> None:
         """Records a process exit. Call in the transaction that settles its final charges."""
@@ -80,7 +81,7 @@ class MetricsCollector:
     def snapshot(self, node: Node) -> MetricsSnapshot:
         """Returns a snapshot of all metrics, including the status summary `node`."""
         engine = self._engine
-        self._usage.sample(engine.processes, force=True)
+        self._usage.sample(engine.processes.drain_settled(), force=True)
         reading = engine.energy.read()
         split = engine.energy.split(reading, engine.processes.processes_uj)
         for part in PARTS:
@@ -100,14 +101,15 @@ class MetricsCollector:
             states={state: states[state] for state in _STATES},
             endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
             succeeded=self._succeeded,
-            paused=sum(entry.view().paused for entry in active if entry.config.on_broke == "pause"),
+            paused=sum(e.slot is not None and e.slot.state == PAUSED_STATE for e in active),
             cells_lost=sum(cell.restarts + cell.is_abandoned for cell in engine.cell_pool),
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
             accounts=self._accounts(),
             processes=[
                 replace(
-                    process_status(entry), account=entry.config.home_account or entry.config.account
+                    process_status(engine.refresh(entry)),
+                    account=entry.config.home_account or entry.config.account,
                 )
                 for entry in nlargest(PROCESSES_MAX, active, key=_energy_rank)
             ],

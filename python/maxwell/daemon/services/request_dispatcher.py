@@ -10,6 +10,7 @@ import time
 from collections import OrderedDict
 from datetime import UTC, datetime
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -69,6 +70,10 @@ if TYPE_CHECKING:
 EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes to retain."""
 SAMPLE_INTERVAL_S: Final = 1.0
+SAMPLED_PER_S_MAX: Final = 1_000
+"""Every sample lists all jobs, so a node with more jobs than this sends samples less often."""
+HINT_NAMES_MAX: Final = 200
+"""The number of active and of exited jobs, newest first, that a spelling suggestion considers."""
 BID_REASONS_MAX: Final = 10
 
 
@@ -296,10 +301,10 @@ class RequestDispatcher:
             self._accounts.expire_income()
         self._accounts.close_unused(self.processes)
         self._metrics.sample()
-        if self._has_subscribers and time.monotonic() - self._sampled_s >= SAMPLE_INTERVAL_S:
+        interval_s = max(SAMPLE_INTERVAL_S, len(self._engine.processes.current) / SAMPLED_PER_S_MAX)
+        if self._has_subscribers and time.monotonic() - self._sampled_s >= interval_s:
             self._sampled_s = time.monotonic()
-            processes = [process_status(entry) for entry in self._engine.processes.current.values()]
-            processes += self.batches.statuses(include_finished=False)
+            processes = self._active_statuses() + self.batches.statuses(include_finished=False)
             self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
@@ -348,11 +353,8 @@ class RequestDispatcher:
                 exited = (
                     [exited.process for exited in self._exited.values()] if include_exited else []
                 )
-                active = [
-                    process_status(entry) for entry in self._engine.processes.current.values()
-                ]
                 batches = self.batches.statuses(include_finished=include_exited)
-                return messages.ProcessList(batches + exited + active)
+                return messages.ProcessList(batches + exited + self._active_statuses())
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
@@ -423,6 +425,10 @@ class RequestDispatcher:
             case _:
                 return self.rewards.handle(operation)
 
+    def _active_statuses(self) -> list[api.Process]:
+        engine = self._engine
+        return [process_status(engine.refresh(e)) for e in engine.processes.current.values()]
+
     def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
         self._restarts.suppress(entry)
         self._engine.placement.kill(entry.name, status)
@@ -438,19 +444,23 @@ class RequestDispatcher:
                 code="MX2002",
                 hint=f"run `maxwell why {name}` for details" if known else self._name_hint(name),
             )
-        return entry
+        return self._engine.refresh(entry)
 
     def _name_hint(self, name: str) -> str:
         """Returns the hint for an unknown process name."""
-        active = [entry.name for entry in self._engine.processes.current.values()]
-        if close := near_miss(name, [*active, *self._exited_by_name]):
+        current = self._engine.processes.current
+        active = [entry.name for entry in islice(reversed(current.values()), HINT_NAMES_MAX)]
+        exited = islice(reversed(self._exited_by_name), HINT_NAMES_MAX)
+        if close := near_miss(name, [*active, *exited]):
             return f"did you mean {close!r}?"
-        return choices_hint(name, active) if active else "list processes with `maxwell ps --all`"
+        if 0 < len(current) <= HINT_NAMES_MAX:
+            return choices_hint(name, active)
+        return "list processes with `maxwell ps --all`"
 
     def _find(self, name: str) -> api.Process:
         entry = self._engine.processes.by_name.get(name)
         if entry is not None:
-            return process_status(entry)
+            return process_status(self._engine.refresh(entry))
         if (batch := self.batches.find(name)) is not None:
             return batch
         self.batches.check_is_process(name)
@@ -484,6 +494,7 @@ class RequestDispatcher:
                 f"cannot fund process {name!r}: it has not started yet",
                 hint="try again once it has started",
             )
+        self._engine.settle(entry)
         room = headroom(self._engine.economy.ledger, entry)
         if room is not None and credits > room:
             raise InsufficientEnergy(

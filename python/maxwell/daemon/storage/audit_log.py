@@ -169,6 +169,10 @@ class AuditLog(Accounting):
         if not self._book.has_chain(entry.pid):
             self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
 
+    def is_due(self, live_count: int) -> bool:
+        length_ns = EPOCH_NS * max(1, -(-live_count // PROCESSES_PER_EPOCH))
+        return self._dates.now_ns() >= self._settled_ns + length_ns
+
     def epoch(
         self,
         t_ns: int,
@@ -179,11 +183,9 @@ class AuditLog(Accounting):
     ) -> None:
         """Writes a receipt for every running process, if due; see `Accounting`."""
         del t_ns
-        now_ns = self._dates.now_ns()
-        length_ns = EPOCH_NS * max(1, -(-len(entries) // PROCESSES_PER_EPOCH))
-        if now_ns < self._settled_ns + length_ns:
+        if not self.is_due(len(entries)):
             return
-        self._settled_ns = now_ns
+        self._settled_ns = self._dates.now_ns()
         for entry in entries:
             self._add(entry, slots[entry.pid], ledger, reading, None)
         totals = msgspec.structs.asdict(ledger.totals({}))

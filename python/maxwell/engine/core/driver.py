@@ -139,6 +139,11 @@ class Driver(Subsystem, ABC):
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         """Kills a process. With `graceful_stop`, a second call forces the exit."""
 
+    def has_timer(self, entry: ProcessEntry) -> bool:
+        """Returns whether `on_settlement` must see a process even while it is idle."""
+        del entry
+        return False
+
     def drain(self, status: ExitStatus) -> bool:
         """Warns the workloads that must save results before a run ends; returns whether any runs.
 

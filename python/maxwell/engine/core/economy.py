@@ -369,10 +369,12 @@ class Economy:
         """Returns the node's credit totals by category."""
         return self.ledger.totals(dict(slots))
 
-    def check(self, slots: Mapping[int, Slot]) -> None:
+    def check(self, slots: Mapping[int, Slot], *, recounts: bool = True) -> None:
         """Checks that the ledger and the per-process counters together account for every credit.
+
+        See `Ledger.check` for `recounts`.
 
         Raises:
             InternalError: MX1302 to MX1304.
         """
-        self.ledger.check(dict(slots))
+        self.ledger.check(dict(slots), recounts=recounts)

@@ -202,6 +202,11 @@ class ProcessEntry:
         """Samples of (time in ns, energy in µJ, balance in credits) over the last second."""
         return self._trend
 
+    @property
+    def is_steady(self) -> bool:
+        """Whether the process used no energy between its latest samples."""
+        return len(self._trend) > 1 and self._trend[0][1] == self._trend[-1][1]
+
     def rebid(self, *, bid_ppm: int | None, urgency_millis: int | None) -> None:
         """Sets an explicit bid, or the urgency used for automatic bidding."""
         if urgency_millis is None:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -10,6 +13,8 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.scheduler_interface import MeterSlots
+
+_IS_ALIVE: Final = attrgetter("is_alive")
 
 
 class ProcessTable:
@@ -23,7 +28,11 @@ class ProcessTable:
         known: processes by pid, including exited ones that have not been removed.
         current: processes that have not exited, in insertion order.
         pending: those of `current` that have not been placed.
+        awake: those of `current` that the next settlement visits.
+        idle: the rest of `current`, by slot index and longest idle first; see `IdleJobs`.
         by_name: processes by name.
+        by_account: those of `current` by account and home node, then by number.
+        batch_sizes: the number of live processes of each batch.
         by_number: processes by the stable ID that guests use.
         ended_uj: the total energy of exited processes.
         capacity: the maximum number of concurrent processes.
@@ -34,7 +43,12 @@ class ProcessTable:
         self.known: dict[int, ProcessEntry] = {}
         self.current: dict[int, ProcessEntry] = {}
         self.pending: dict[int, ProcessEntry] = {}
+        self.awake: dict[int, ProcessEntry] = {}
+        self.idle: dict[int, ProcessEntry] = {}
+        self._rested: dict[int, ProcessEntry] = {}
         self.by_name: dict[str, ProcessEntry] = {}
+        self.by_account: dict[tuple[str, str], dict[int, ProcessEntry]] = {}
+        self.batch_sizes = Counter[str]()
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
         self.capacity: Final = (slots.capacity - 1) // 2
@@ -59,6 +73,11 @@ class ProcessTable:
         return self.ended_uj + sum(entry.energy_uj for entry in self.current.values())
 
     @property
+    def live_count(self) -> int:
+        """The number of processes that have been assigned to a worker and have not exited."""
+        return len(self.current) - len(self.pending)
+
+    @property
     def has_room(self) -> bool:
         """Whether a usage counter slot is free for another process."""
         return bool(self._free) or self._next_slot < self._slots.capacity
@@ -72,22 +91,47 @@ class ProcessTable:
         """Registers a process and allocates space for its usage counters."""
         self._allocate_slot(entry)
         self.known[entry.pid] = self.current[entry.pid] = self.pending[entry.pid] = entry
-        self.by_name[entry.name] = entry
-        self.by_number[entry.number] = entry
+        self.awake[entry.pid] = self.by_name[entry.name] = self.by_number[entry.number] = entry
+        self.by_account.setdefault(_account_key(entry), {})[entry.number] = entry
 
     def place(self, entry: ProcessEntry) -> None:
         """Marks a process as funded and assigned to a worker."""
         entry.placed = True
         del self.pending[entry.pid]
+        if entry.config.batch:
+            self.batch_sizes[entry.config.batch] += 1
+
+    def rest(self, entry: ProcessEntry) -> None:
+        """Leaves a process out of settlements until `wake` is called."""
+        self.idle[entry.slot_index] = self._rested[entry.number] = self.awake.pop(entry.pid)
+
+    def wake(self, entry: ProcessEntry) -> None:
+        """Includes a process in the next settlement, if it was idle."""
+        if self.idle.get(entry.slot_index) is entry:
+            self.awake[entry.pid] = self.idle.pop(entry.slot_index)
+
+    def drain_settled(self) -> Iterator[ProcessEntry]:
+        """Yields the live processes that may have been settled since the last iteration."""
+        rested, self._rested = self._rested, {}
+        yield from rested.values()
+        yield from (entry for entry in self.awake.values() if entry.is_alive)
+
+    def account_samples(self) -> Iterator[ProcessEntry]:
+        """Yields at least one live process of each account and home node that has any."""
+        if not self.idle:
+            return iter(self)
+        groups = (filter(_IS_ALIVE, group.values()) for group in self.by_account.values())
+        return (entry for group in groups for entry in islice(group, 1))
 
     def move(self, entry: ProcessEntry) -> None:
         """Assigns a new pid and usage counters to a process that is moving to another worker."""
-        del self.known[entry.pid], self.current[entry.pid]
+        self.wake(entry)
+        del self.known[entry.pid], self.current[entry.pid], self.awake[entry.pid]
         old_index = entry.slot_index
         entry.pid = self.new_pid()
         self._allocate_slot(entry)
         self._free.append(old_index)
-        self.known[entry.pid] = self.current[entry.pid] = entry
+        self.known[entry.pid] = self.current[entry.pid] = self.awake[entry.pid] = entry
 
     def _allocate_slot(self, entry: ProcessEntry) -> None:
         if self._free:
@@ -114,8 +158,17 @@ class ProcessTable:
 
     def end(self, entry: ProcessEntry) -> None:
         """Marks a process as exited."""
-        del self.current[entry.pid]
-        self.pending.pop(entry.pid, None)
+        self.wake(entry)
+        del self.current[entry.pid], self.awake[entry.pid]
+        self._rested.pop(entry.number, None)
+        key, batch = _account_key(entry), entry.config.batch
+        del self.by_account[key][entry.number]
+        if not self.by_account[key]:
+            del self.by_account[key]
+        if self.pending.pop(entry.pid, None) is None and batch:
+            self.batch_sizes[batch] -= 1
+            if not self.batch_sizes[batch]:
+                del self.batch_sizes[batch]
         self.ended_uj += entry.energy_uj
         self._exited.append(entry)
 
@@ -155,10 +208,14 @@ class ProcessTable:
         return slot if slot.pid == entry.pid else self._empty
 
     def slots(self) -> dict[int, Slot]:
-        """Returns the usage counters and balances of all live processes, keyed by pid."""
-        entries = list(self)
+        """Returns the usage counters and balances of the live processes that are awake, by pid."""
+        entries = [entry for entry in self.awake.values() if entry.is_alive]
         found = self._slots.read_many([entry.slot_index for entry in entries])
         return {
             entry.pid: slot if slot.pid == entry.pid else self._empty
             for entry, slot in zip(entries, found, strict=True)
         }
+
+
+def _account_key(entry: ProcessEntry) -> tuple[str, str]:
+    return entry.config.account, entry.config.home_node

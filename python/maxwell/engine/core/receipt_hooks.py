@@ -27,6 +27,11 @@ class Accounting:
     def turn(self) -> None:
         """Performs pending receipt work. Called once per event-loop iteration."""
 
+    def is_due(self, live_count: int) -> bool:
+        """Returns whether `epoch` would issue receipts, for which idle jobs must be settled."""
+        del live_count
+        return True
+
     def epoch(
         self,
         t_ns: int,

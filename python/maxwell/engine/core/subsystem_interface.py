@@ -118,6 +118,10 @@ class EngineContext(Protocol):
         """Records a live process's spending in the ledger and returns its usage counters."""
         ...
 
+    def wake(self, entry: ProcessEntry) -> None:
+        """Includes a process in the next settlement, after a change that its meter may not show."""
+        ...
+
     def end_epoch(self) -> None:
         """Ends a 100 ms accounting period: runs subsystem hooks and records process spending."""
         ...
@@ -182,7 +186,10 @@ class Subsystem:
         """Runs at the end of each 100 ms accounting period, before spending is recorded."""
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Runs after spending is recorded. `slots` maps live pids to their usage counters."""
+        """Runs after spending is recorded. `slots` has the counters of the settled processes.
+
+        A daemon leaves out most idle processes; see `IdleJobs`.
+        """
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Bills an exiting process's pending operations before its balance is refunded."""

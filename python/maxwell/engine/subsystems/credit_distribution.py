@@ -48,7 +48,7 @@ class IncomeSubsystem(Subsystem):
         self.reading = energy.read()
         engine.economy.set_idle(energy.idle_power_mw)
         by_account = engine.economy.income(
-            self._processes,
+            self._processes.account_samples(),
             elapsed_ns=engine.clock.run_ns,
             system_uj=energy.system_uj(self.reading),
         )
@@ -56,7 +56,7 @@ class IncomeSubsystem(Subsystem):
             engine.journal.event(
                 "income", engine.clock.elapsed_ns, account=account, credits=credits
             )
-        entries = self._processes.current.values()
+        entries = self._processes.awake.values()
         for pid, credits in self._top_ups.refill(
             entries, by_account, engine.clock.elapsed_ns
         ).items():

@@ -13,8 +13,11 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell._native import Slot
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 
@@ -50,8 +53,11 @@ class PauseReserves(Subsystem):
     The amount is sent at startup and whenever it changes.
     """
 
-    def __init__(self, engine: EngineContext) -> None:
+    def __init__(self, engine: EngineContext, processes: ProcessTable) -> None:
         self._engine = engine
+        self._processes = processes
+        self._settled: list[int] = []
+        """The jobs of the last settlement, which may have become idle since."""
         self._entries: dict[int, ProcessEntry] = {}
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
@@ -61,8 +67,16 @@ class PauseReserves(Subsystem):
         entry.pause_reserve_credits = self._reserve(entry)
         return {"pause_reserve": entry.pause_reserve_credits}
 
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        self._settled = [pid for pid in slots if pid in self._entries]
+
     def on_epoch(self) -> None:
-        for pid, entry in self._entries.items():
+        if not self._entries:
+            return
+        settled, self._settled = self._settled, []
+        for pid in dict.fromkeys((*self._processes.awake, *settled)):
+            if (entry := self._entries.get(pid)) is None:
+                continue
             credits = self._reserve(entry)
             if entry.is_scheduled and credits != entry.pause_reserve_credits:
                 entry.pause_reserve_credits = credits

@@ -210,6 +210,8 @@ class ReceiptSubsystem(Subsystem):
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Issues periodic receipts for the running processes, if they are due."""
+        if self._processes.idle:
+            return  # The engine settles the idle jobs too when receipts are due.
         engine = self._engine
         now_ns, ledger = engine.clock.elapsed_ns, engine.economy.ledger
         self._receipts.epoch(now_ns, list(self._processes), slots, ledger, engine.reading)

@@ -35,12 +35,12 @@ from maxwell.records.status_snapshot import HeatView
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from maxwell._native import Slot
     from maxwell.config import HeatConfig, NodeConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 
@@ -238,9 +238,10 @@ class ThermalSubsystem(Subsystem):
         model: EnergyModel,
         power_mw: Callable[[], int],
         *,
-        processes: Callable[[], Iterable[ProcessEntry]],
+        processes: Callable[[], ProcessTable],
     ) -> None:
         self._processes = processes
+        self._quota_ppm = PPM
         self._base_ppm = node.reserve_ppm
         self._engine = engine
         self._power_mw = power_mw
@@ -265,9 +266,10 @@ class ThermalSubsystem(Subsystem):
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Records the current CPU quota for `maxwell why`."""
-        del slots
         quota_ppm = self._base_ppm * PPM // self._heat.reserve_ppm
-        for entry in self._processes():
+        processes, is_changed = self._processes(), quota_ppm != self._quota_ppm
+        self._quota_ppm = quota_ppm
+        for entry in processes if is_changed else map(processes.known.__getitem__, slots):
             entry.thermal_quota_ppm = quota_ppm
 
     def view(self) -> HeatView:

@@ -42,7 +42,7 @@ class TopUps:
         """Moves credits from accounts to their processes and returns the amounts by pid.
 
         Args:
-            entries: the running and pending processes.
+            entries: the running and pending processes, except for idle ones.
             income: the credits that each account received in this epoch.
             now_ns: the current time on the node's clock.
         """

@@ -396,13 +396,18 @@ class ProcessDriver(CommandDriver):
         now_ns = self._engine.clock.elapsed_ns
         if self._tariff.is_due(now_ns):
             self._update_tariff(now_ns)
-        for pid, tree in self._trees.items():
-            if pid not in slots or tree.is_over:
+        for tree in filter(None, map(self._trees.get, slots)):
+            if tree.is_over:
                 continue
             tree.monitor.tick(now_ns)
             if tree.monitor.is_running:
                 self._check_limits(tree, now_ns)
             self._apply(tree)
+
+    def has_timer(self, entry: ProcessEntry) -> bool:
+        """Returns whether a command is starting or may be in its grace period."""
+        tree = self._trees.get(entry.pid)
+        return tree is None or not tree.monitor.is_running
 
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
         if status := stop_status(tree.entry, now_ns) or self._low_purse(tree.entry):

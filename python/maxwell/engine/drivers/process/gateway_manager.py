@@ -170,6 +170,10 @@ class GatewayManager(Subsystem):
         """Records a process's spending so far in the ledger."""
         self._engine.settle(entry)
 
+    def wake(self, entry: ProcessEntry) -> None:
+        """Has the next settlement check a process's limits, even if the process is idle."""
+        self._engine.wake(entry)
+
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Asks the scheduler to debit `credits` from a process's balance for a model call."""
         self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})

@@ -61,6 +61,10 @@ class CallContext(PurseAccess, Protocol):
         """The power of one busy core, which converts a model server's CPU time to energy."""
         ...
 
+    def wake(self, entry: ProcessEntry) -> None:
+        """Has the next settlement check a process's limits, even if the process is idle."""
+        ...
+
     @property
     def usage_store(self) -> UsageStore:
         """The store that persists each job's usage, so that its limits apply across restarts."""
@@ -228,6 +232,7 @@ class ModelCalls(PurseOwner):
 
     def _record(self, step: CallStep) -> None:
         entry = self._entry
+        self._context.wake(entry)
         if step.step == "reserved":
             self._in_flight[step.number] = step
         else:

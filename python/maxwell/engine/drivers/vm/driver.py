@@ -380,6 +380,11 @@ class VmDriver(ProcessDriver):
         )
         super().on_settlement(slots)
 
+    def has_timer(self, entry: ProcessEntry) -> bool:
+        """Returns True, because a VM's deadline and suspension depend on the time."""
+        del entry
+        return True
+
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
         entry, vm = tree.entry, self._vms[tree.entry.pid]
         assert entry.vm is not None

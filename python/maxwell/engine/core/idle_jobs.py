@@ -1,0 +1,64 @@
+"""Chooses the jobs that a daemon's settlement can skip because they only pay rent.
+
+A cell charges the rent in shared memory either way, so skipping a job only delays the ledger's
+record of it. The engine's work then follows the jobs that change, not the jobs that exist.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell._native import Slot, Slots
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
+
+SWEEP_JOBS: Final = 64
+"""The number of idle jobs, longest idle first, that each settlement includes anyway."""
+RENT_DIVISOR: Final = 8
+"""An idle job is settled once rent has taken an eighth of its balance.
+
+Top-ups and the warning before a limit therefore come while most of the balance is left.
+"""
+
+
+class IdleJobs:
+    """Moves jobs between the process table's `awake` and `idle` sets.
+
+    Args:
+        processes: the process table.
+        slots: the table's meter slots.
+        has_timer: returns whether a job's driver must see it at every settlement.
+    """
+
+    def __init__(
+        self, processes: ProcessTable, slots: Slots, has_timer: Callable[[ProcessEntry], bool]
+    ) -> None:
+        self._processes = processes
+        self._slots = slots
+        self._has_timer = has_timer
+
+    def wake_due(self) -> None:
+        """Wakes the idle jobs that the next settlement must include."""
+        if not (idle := self._processes.idle):
+            return
+        changed = filter(None, map(idle.get, self._slots.take_changed()))
+        for entry in [*changed, *islice(idle.values(), SWEEP_JOBS)]:
+            self._processes.wake(entry)
+
+    def rest(self, settled: Mapping[int, Slot]) -> None:
+        """Marks as idle the jobs of a settlement that have done nothing since the previous one."""
+        if len(self._processes.current) <= SWEEP_JOBS:
+            return
+        for pid, slot in settled.items():
+            entry = self._processes.awake.get(pid)
+            if entry is not None and slot.pid == pid and self._is_idle(entry):
+                self._slots.watch(entry.slot_index, slot, slot.purse // RENT_DIVISOR)
+                self._processes.rest(entry)
+
+    def _is_idle(self, entry: ProcessEntry) -> bool:
+        is_stopping = entry.calls is not None and entry.calls.is_exhausted
+        return entry.is_steady and not (is_stopping or entry.revoking or self._has_timer(entry))

@@ -1,0 +1,148 @@
+"""A daemon's settlements skip the jobs that only pay rent, without losing track of them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from engine.driver_harness import Harness
+from maxwell.engine.core import idle_jobs
+from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.receipt_hooks import Accounting
+from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.engine.subsystems.receipts import ReceiptSubsystem
+
+pytestmark = pytest.mark.native
+
+SLEEPERS = 6
+KILLED = ExitStatus("killed", "kill_requested", "killed by the test")
+
+
+class Visits(Subsystem):
+    """Records the pids of the latest settlement."""
+
+    def __init__(self) -> None:
+        self.pids: set[int] = set()
+
+    def on_settlement(self, slots) -> None:
+        self.pids = set(slots)
+
+
+class Node(Harness):
+    """An engine with idle jobs, whose sweep is off."""
+
+    def __init__(self, stack: ExitStack, base: Path) -> None:
+        super().__init__(stack, base, "process")
+        self.visits = Visits()
+        self.engine.subsystems += (self.visits,)
+        self.sleepers = [self.start("hello", command=("sleep", "600")) for _ in range(SLEEPERS)]
+
+    def is_idle(self, *entries: ProcessEntry) -> bool:
+        return all(entry in self.engine.processes.idle.values() for entry in entries)
+
+    def script(self, text: str, **settings: object) -> ProcessEntry:
+        """Starts a shell script that prints a line once it is ready, and waits until it is idle."""
+        entry = self.start("hello", command=("sh", "-c", text), **settings)
+        self.run_until(lambda: entry.name in self.stdout and self.is_idle(entry))
+        return entry
+
+
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+        patch.setattr(idle_jobs, "SWEEP_JOBS", 0)
+        yield Node(stack, tmp_path_factory.mktemp("idle"))
+
+
+@pytest.fixture
+def node(shared_node: Node) -> Iterator[Node]:
+    """The node with only its sleepers, all of them idle."""
+    node, processes = shared_node, shared_node.engine.processes
+    node.run_until(lambda: not node.visits.pids and node.is_idle(*node.sleepers))
+    yield node
+    for entry in list(processes):
+        if entry not in node.sleepers:
+            node.engine.placement.kill(entry.name, KILLED)
+    node.run_until(lambda: len(processes.current) == SLEEPERS)
+
+
+def test_settlement_visits_only_jobs_that_changed(node: Node) -> None:
+    busy = node.start("spin")
+    node.run_until(lambda: busy.energy_uj and node.visits.pids == {busy.pid})
+
+
+def test_sweep_takes_turns(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idle_jobs, "SWEEP_JOBS", 2)
+
+    def sweeps_all() -> bool:
+        turns = []
+        for _ in range(SLEEPERS // 2):
+            node.engine.end_epoch()
+            turns += node.visits.pids
+        return sorted(turns) == [entry.pid for entry in node.sleepers]
+
+    node.run_until(sweeps_all)
+
+
+def test_job_that_wakes_is_billed(node: Node) -> None:
+    os.mkfifo(node.base / "go")
+    entry = node.script("echo ready; read line < go; while :; do :; done")
+    before_uj = entry.energy_uj
+    (node.base / "go").write_text("go\n")
+    node.run_until(lambda: node.engine.economy.ledger.statement(entry.pid).burned > before_uj)
+
+
+def test_status_and_final_bill_include_unsettled_rent(node: Node) -> None:
+    entry, engine = node.script("echo ready; exec sleep 600"), node.engine
+    paid = entry.paid_credits
+    node.run_until(lambda: engine.refresh(entry).paid_credits > paid)
+    paid = entry.paid_credits
+    engine.placement.kill(entry.name, KILLED)
+    assert node.wait(entry).paid_credits >= paid
+
+
+def test_idle_job_is_settled_as_rent_drains_it(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idle_jobs, "RENT_DIVISOR", 10**9)
+    entry = node.script("echo ready; exec sleep 600", top_up=True)
+    refilled = entry.refilled_credits
+    node.run_until(lambda: entry.refilled_credits > refilled + 1_000)
+
+
+def test_grace_period_of_idle_job_ends(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node.driver.monitor_type, "grace_ns", 300_000_000)
+    entry = node.script("trap '' TERM; echo ready; exec sleep 600")
+    node.engine.placement.kill(entry.name, KILLED)
+    assert node.wait(entry).outcome == "killed"
+
+
+def test_receipts_cover_idle_jobs(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    signed: list[set[int]] = []
+
+    class Receipts(Accounting):
+        is_wanted = False
+
+        def is_due(self, live_count: int) -> bool:
+            return self.is_wanted
+
+        def epoch(self, t_ns, entries, slots, ledger, reading) -> None:
+            assert all(ledger.statement(e.pid).rent == slots[e.pid].rent for e in entries)
+            signed.append({entry.pid for entry in entries})
+
+    engine = node.engine
+    receipts = Receipts()
+    signing = ReceiptSubsystem(engine, engine.processes, receipts)
+    monkeypatch.setattr(engine.journal, "receipts", receipts)
+    monkeypatch.setattr(engine, "subsystems", (*engine.subsystems, signing))
+    engine.end_epoch()
+    receipts.is_wanted = True
+    engine.end_epoch()
+    assert signed[-1] == {entry.pid for entry in node.sleepers}
+
+
+def test_account_of_idle_jobs_receives_basic_income(node: Node) -> None:
+    samples = list(node.engine.processes.account_samples())
+    assert [entry.config.account for entry in samples] == ["a"]
