@@ -26,3 +26,16 @@ def test_process_config_round_trips(tmp_path: Path, stdin: str | bytes) -> None:
     assert engine.read() == []
     assert not engine.is_open
     engine.close()
+
+
+def test_messages_that_can_wait_keep_their_order() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        engine, child = RpcChannel(ours, int, holds=True), RpcChannel(theirs, int)
+        engine.put(1, can_wait=True)
+        assert not engine.has_urgent
+        engine.put(2)
+        assert engine.has_urgent
+        engine.release()
+        engine.flush()
+        assert (child.read(), engine.has_urgent) == ([1, 2], False)

@@ -266,13 +266,16 @@ class Daemon:
                 raise InternalError("all worker processes have failed")
             dispatcher.poll()
             now = time.monotonic_ns()
-            if now >= next_epoch and not (is_idle and dispatcher.is_idle):
+            is_epoch_over = now >= next_epoch and not (is_idle and dispatcher.is_idle)
+            if is_epoch_over:
                 next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
                 engine.end_epoch()
                 dispatcher.epoch()
             if self._commit(persistent, dispatcher):
                 cells.flush()
-                api_process.channel.release()
+                # Waking the API process for each event of a batch would slow down short jobs.
+                if api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle:
+                    api_process.channel.release()
             api_process.flush()
             api_process.sweep_uploads(dispatcher.processes)
             self._notifier.heartbeat(lambda: status_line(engine, dispatcher.storage_error))

@@ -336,8 +336,11 @@ def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
     """Encodes an event as a JSON line. Integers in a sample's process rows become strings."""
     data: dict[str, object] = {"event": event, "t_ns": str(t_ns)}
     for key, value in fields.items():
-        rows = event == "sample" and key == "processes"
-        data[key] = to_json(value, decimal=rows or is_decimal_key(key))
+        if type(value) is int:  # the most common type, for which a call would double the cost
+            data[key] = str(value) if is_decimal_key(key) else value
+        else:
+            rows = event == "sample" and key == "processes"
+            data[key] = to_json(value, decimal=rows or is_decimal_key(key))
     line = msgspec.json.encode(data) + b"\n"
     assert len(line) <= LINE_BYTES_MAX, f"BUG: oversized event ({len(line)} bytes); please report"
     return line

@@ -7,6 +7,7 @@ days in nanoseconds. The key selects the encoding, so each key always has the sa
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Final, TypeAlias, cast
 
 UNIT_WORDS: Final = frozenset(
@@ -31,7 +32,10 @@ UNIT_WORDS: Final = frozenset(
 
 JsonValue: TypeAlias = "bool | int | float | str | list[JsonValue] | dict[str, JsonValue] | None"
 
+_UNCHANGED: Final = (str, bool, float)
 
+
+@lru_cache(maxsize=1_024)
 def is_decimal_key(key: str) -> bool:
     """Returns whether integers under `key` are written as decimal strings.
 
@@ -52,7 +56,7 @@ def to_json(value: object, *, decimal: bool = False) -> JsonValue:
     Raises:
         TypeError: `value` contains an unsupported type, which indicates a bug.
     """
-    if value is None or isinstance(value, bool | float | str):
+    if value is None or isinstance(value, _UNCHANGED):
         return value
     if isinstance(value, int):
         return str(value) if decimal else value

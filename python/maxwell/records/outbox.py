@@ -101,7 +101,8 @@ class Outbox:
     def on_commit(self) -> None:
         """Writes newly committed chunks to the files. Call after every database commit."""
         self._committed = self._last_signed()
-        self.flush()
+        if self._committed > self._written or self._sync is not None or self.failure is not None:
+            self.flush()
 
     def flush(self) -> None:
         """Writes committed chunks to the segment files and schedules an fsync.
@@ -130,7 +131,7 @@ class Outbox:
             self._begin_sync()
 
     def _last_signed(self) -> int:
-        return max((key for key, chunk in self._chunks.items() if chunk.is_signed), default=0)
+        return next((key for key, chunk in reversed(self._chunks.items()) if chunk.is_signed), 0)
 
     def _begin_sync(self) -> None:
         self._syncing = self._written

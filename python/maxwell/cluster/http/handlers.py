@@ -31,6 +31,7 @@ from maxwell.cluster.node_api_models import NODES
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
+from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
@@ -190,8 +191,9 @@ class ClusterHandlers(LocalHandlers):
         responses = await asyncio.gather(
             *(self._list_peer(node, request.url.query) for node in peers)
         )
+        prefix: str = request.scope.get(NAME_PREFIX, "")
         local = await self._engine.request(
-            messages.ListProcesses(all=include_exited), messages.ProcessList
+            messages.ListProcesses(include_exited, prefix), messages.ProcessList
         )
         listed = [(self.name, local.processes), *zip(peers, responses, strict=True)]
         found: list[api.Process] = []
@@ -201,7 +203,8 @@ class ClusterHandlers(LocalHandlers):
             ]
         shown = {process.name for process in found}
         for row in self._member.jobs.values():
-            if row.name not in shown and (include_exited or row.state != "ended"):
+            is_wanted = row.name.startswith(prefix) and (include_exited or row.state != "ended")
+            if is_wanted and row.name not in shown:
                 found.append(process_of(row, is_lost=self._locator.is_lost(row)))
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
         return json_response(found)

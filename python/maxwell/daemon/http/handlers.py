@@ -27,6 +27,7 @@ from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
+from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
@@ -122,9 +123,8 @@ class Handlers:
 
     async def processes(self, request: Request) -> Response:
         include_exited = _query(request, "processes").flag("all")
-        result = await self._engine.request(
-            messages.ListProcesses(all=include_exited), messages.ProcessList
-        )
+        operation = messages.ListProcesses(include_exited, request.scope.get(NAME_PREFIX, ""))
+        result = await self._engine.request(operation, messages.ProcessList)
         return json_response(result.processes)
 
     async def process(self, request: Request) -> Response:

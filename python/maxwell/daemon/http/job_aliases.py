@@ -96,7 +96,8 @@ class JobAliasMiddleware:
         If no matching job is active, returns the name of the most recently submitted match.
         """
         name, _, tenant = alias.partition(SEPARATOR)
-        listed = await self._list(scope, "processes", b"all=1", list[api.Process])
+        narrowed = {**scope, short_names.NAME_PREFIX: name + SEPARATOR}
+        listed = await self._list(narrowed, "processes", b"all=1", list[api.Process])
         found = [process for process in listed if unqualified_name(process.name) == name]
         found = [process for process in found if process.name != name]
         if (

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     from starlette.types import Message, Send
 
+NAME_PREFIX: Final = "maxwell.name_prefix"
+"""A scope key of internal list requests. The response may omit jobs whose names start otherwise."""
 _QUALIFIED_NAME: Final = re.compile(rb'"name":"[^"@]*@')
 
 

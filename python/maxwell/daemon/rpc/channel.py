@@ -32,6 +32,7 @@ class RpcChannel(Generic[T]):
 
     Attributes:
         is_open: whether the peer is connected.
+        has_urgent: whether a held message should be released as soon as possible.
     """
 
     def __init__(self, sock: socket.socket, kind: type[T], *, holds: bool = False) -> None:
@@ -48,6 +49,7 @@ class RpcChannel(Generic[T]):
         self._outgoing = bytearray()
         self._held = bytearray()
         self.is_open = True
+        self.has_urgent = False
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -57,14 +59,19 @@ class RpcChannel(Generic[T]):
         """Whether queued data is ready to send."""
         return bool(self._outgoing)
 
-    def put(self, record: object, *, force: bool = False) -> None:
-        """Queues a message for `flush`. `force` skips the wait for `release`."""
+    def put(self, record: object, *, force: bool = False, can_wait: bool = False) -> None:
+        """Queues a message for `flush`.
+
+        `force` skips the wait for `release`, and `can_wait` leaves `has_urgent` unchanged.
+        """
+        self.has_urgent |= not can_wait
         body = self._encoder.encode(record)
         queue = self._held if self._holds and not force else self._outgoing
         queue += frame(body)
 
     def release(self) -> None:
         """Moves held messages to the send queue."""
+        self.has_urgent = False
         if self._held:
             self._outgoing += self._held
             self._held.clear()

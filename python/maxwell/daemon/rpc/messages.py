@@ -34,6 +34,8 @@ class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
 
     all: bool = False
     """Whether to include retained exited processes."""
+    prefix: str = ""
+    """Omits the jobs whose names start differently. Batches are always listed."""
 
 
 class GetProcess(msgspec.Struct, frozen=True, tag="find"):

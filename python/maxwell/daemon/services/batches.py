@@ -18,7 +18,6 @@ from maxwell.api import models as api
 from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
-from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.exit_causes import Cancellation
@@ -74,7 +73,8 @@ class BatchManager:
         engine: the node's engine.
         persistent: the persistent state.
         sponsors: keeps a batch's rewards open until the batch finishes.
-        publish: sends a lifecycle event to the API process.
+        publish: sends a batch's lifecycle event to the API process.
+        publish_job: does the same for one of its jobs.
         kill: terminates a process and prevents its restart.
 
     Attributes:
@@ -89,12 +89,14 @@ class BatchManager:
         sponsors: SponsorManager,
         *,
         publish: Callable[[messages.ProcessChanged], None],
+        publish_job: Callable[[api.What, ProcessEntry], None],
         kill: Callable[[ProcessEntry, ExitStatus], None],
     ) -> None:
         self._engine = engine
         self._persistent = persistent
         self._sponsors = sponsors
         self._send = publish
+        self._publish_job = publish_job
         self._kill = kill
         cursors = persistent.batch_cursors.load()
         self._batches = {
@@ -305,7 +307,7 @@ class BatchManager:
         entry = engine.add(replace(config, start_after_ns=0), batch.admitted)
         entry.folder = batch.template.folder
         self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
-        self._publish("submitted", process_status(entry))
+        self._publish_job("submitted", entry)
         engine.placement.place(entry)
         if (status := entry.exit_status) is not None:
             self.needs_poll = True

@@ -80,7 +80,7 @@ class DaemonJournal(Journal):
             return
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, data)
         if length is not None:
-            self._channel.put(LogAppended(entry.number, length))
+            self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
         elif (why := self.logs.write_errors.get(entry.number)) is not None:
             self.warn(t_ns, f"{process}: {why}")
 

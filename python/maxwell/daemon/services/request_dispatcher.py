@@ -174,7 +174,12 @@ class RequestDispatcher:
             usage=metrics.usage,
         )
         self.batches: Final = BatchManager(
-            engine, persistent, self._sponsors, publish=channel.put, kill=self._kill_without_restart
+            engine,
+            persistent,
+            self._sponsors,
+            publish=channel.put,
+            publish_job=self._publish_event,
+            kill=self._kill_without_restart,
         )
         self._submissions = SubmissionManager(
             engine,
@@ -349,12 +354,11 @@ class RequestDispatcher:
                 return self._submissions.submit(number, operation)
             case messages.SyncBatches():
                 return self.batches.sync(operation)
-            case messages.ListProcesses(all=include_exited):
-                exited = (
-                    [exited.process for exited in self._exited.values()] if include_exited else []
-                )
+            case messages.ListProcesses(all=include_exited, prefix=prefix):
+                history = self._exited.values() if include_exited else ()
+                exited = [one.process for one in history if one.process.name.startswith(prefix)]
                 batches = self.batches.statuses(include_finished=include_exited)
-                return messages.ProcessList(batches + exited + self._active_statuses())
+                return messages.ProcessList(batches + exited + self._active_statuses(prefix))
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
@@ -425,9 +429,12 @@ class RequestDispatcher:
             case _:
                 return self.rewards.handle(operation)
 
-    def _active_statuses(self) -> list[api.Process]:
-        engine = self._engine
-        return [process_status(engine.refresh(e)) for e in engine.processes.current.values()]
+    def _active_statuses(self, prefix: str = "") -> list[api.Process]:
+        return [
+            process_status(self._engine.refresh(entry))
+            for entry in self._engine.processes.current.values()
+            if entry.config.name.startswith(prefix)
+        ]
 
     def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
         self._restarts.suppress(entry)
@@ -574,9 +581,7 @@ class RequestDispatcher:
                 continue
             self._exited[entry.number] = self._persistent.ended[entry.number] = exited
             self._exited_by_name[entry.name] = entry.number
-            self._channel.put(
-                messages.ProcessChanged(api.Change(change="ended", process=exited.process))
-            )
+            self._publish_event("ended", entry, exited.process)
             self.batches.on_attempt_exit(entry.config, exited.process)
             if self._is_shutting_down:
                 self._persist_for_next_boot(entry)
@@ -599,10 +604,11 @@ class RequestDispatcher:
             exited = replace(self._exited[number], is_superseded=True)
             self._exited[number] = self._persistent.ended[number] = exited
 
-    def _publish_event(self, change: api.What, entry: ProcessEntry) -> None:
-        self._channel.put(
-            messages.ProcessChanged(api.Change(change=change, process=process_status(entry)))
-        )
+    def _publish_event(
+        self, change: api.What, entry: ProcessEntry, status: api.Process | None = None
+    ) -> None:
+        event = api.Change(change=change, process=status or process_status(entry))
+        self._channel.put(messages.ProcessChanged(event), can_wait=entry.is_local_batch_job)
 
     def _schedule_restart(self, entry: ProcessEntry) -> bool:
         """Schedules a restart if the restart policy requires one; returns whether it did."""

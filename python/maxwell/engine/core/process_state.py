@@ -74,6 +74,15 @@ NODE_SHUTDOWN: Final = ExitStatus("killed", "node_shutdown", "the node was shut 
 NODE_CRASH: Final = ExitStatus("lost", "node_lost", "the node shut down unexpectedly")
 
 
+class _Zeros:
+    def __getattr__(self, name: str) -> int:
+        return 0
+
+
+_NO_COUNTERS: Final = cast("Slot", _Zeros())
+"""The usage counters of a process that has never been settled."""
+
+
 class ProcessEntry:
     """The configuration, placement and usage counters of one process.
 
@@ -201,6 +210,11 @@ class ProcessEntry:
     def trend(self) -> Iterable[tuple[int, int, int]]:
         """Samples of (time in ns, energy in µJ, balance in credits) over the last second."""
         return self._trend
+
+    @property
+    def is_local_batch_job(self) -> bool:
+        """Whether the process belongs to a batch, and the cluster does not manage it."""
+        return bool(self.config.batch) and not self.epoch
 
     @property
     def is_steady(self) -> bool:
@@ -360,14 +374,10 @@ class ProcessEntry:
 
     def record(self) -> ProcessRecord:
         """Returns the process's outcome and usage record."""
-        slot = self.slot
+        slot = self.slot or _NO_COUNTERS
         status = self.exit_status or ExitStatus("killed", "run_ended", "never started")
-
-        def counter(name: str) -> int:
-            return 0 if slot is None else cast("int", getattr(slot, name))
-
-        freed_bits, discarded_bits = 8 * counter("freed_bytes"), 8 * counter("discarded_bytes")
-        born_ns = counter("born_ns") if self.is_scheduled else self.ended_ns
+        freed_bits, discarded_bits = 8 * slot.freed_bytes, 8 * slot.discarded_bytes
+        born_ns = slot.born_ns if self.is_scheduled else self.ended_ns
         record = ProcessRecord(
             name=self.name,
             account=self.config.account,
@@ -377,32 +387,32 @@ class ProcessEntry:
             exit_code=status.exit_code,
             module_digest=self.admitted.digest,
             energy_uj=self.energy_uj,
-            uncollected_uj=counter("uncollected_uj") + self.inference_uncollected_uj,
+            uncollected_uj=slot.uncollected_uj + self.inference_uncollected_uj,
             paid_credits=self.paid_credits,
             earned_credits=self.earned_credits,
-            rent_credits=counter("rent"),
-            tax_credits=counter("tax"),
-            premium_credits=counter("premium") + self.inference_premium,
+            rent_credits=slot.rent,
+            tax_credits=slot.tax,
+            premium_credits=slot.premium + self.inference_premium,
             admission_credits=self.admitted.admission_credits if self.placed else 0,
             returned_credits=self.returned_credits,
-            rent_unpaid=counter("rent_unpaid"),
-            tax_unpaid=counter("tax_unpaid"),
-            erased_bits=counter("erased_bits") + freed_bits + discarded_bits,
+            rent_unpaid=slot.rent_unpaid,
+            tax_unpaid=slot.tax_unpaid,
+            erased_bits=slot.erased_bits + freed_bits + discarded_bits,
             freed_bits=freed_bits,
             discarded_bits=discarded_bits,
-            memory_byte_ns=counter("memory_byte_ns"),
-            memory_bytes_max=counter("memory_bytes_max"),
+            memory_byte_ns=slot.memory_byte_ns,
+            memory_bytes_max=slot.memory_bytes_max,
             results=self.results,
             bits_q32=self.bits_q32,
             beliefs=self.beliefs,
             beliefs_refused=self.beliefs_refused,
             information_credits=self.information_credits,
             stake_lost_credits=self.stake_lost_credits,
-            slices=counter("slices"),
-            fuel=counter("fuel"),
-            cpu_ns=counter("cpu_ns"),
-            host_calls=counter("calls"),
-            host_bytes=counter("bytes"),
+            slices=slot.slices,
+            fuel=slot.fuel,
+            cpu_ns=slot.cpu_ns,
+            host_calls=slot.calls,
+            host_bytes=slot.bytes,
             stdout_bytes=self.stdout_bytes,
             stdout_lost_bytes=0,
             unsupported_calls=status.unsupported,
@@ -415,10 +425,10 @@ class ProcessEntry:
             claims_paid=self.claims_paid,
             claims_refused=self.claims_refused,
             born_ns=born_ns if self.launched_ns is None else min(born_ns, self.launched_ns),
-            died_ns=counter("died_ns") or self.ended_ns,
+            died_ns=slot.died_ns or self.ended_ns,
             cell=-1 if self.cell is None else self.cell,
-            last_bid_ppm=counter("bid_ppm"),
-            last_price_ppm=counter("price_ppm"),
+            last_bid_ppm=slot.bid_ppm,
+            last_price_ppm=slot.price_ppm,
             metered_by=self.metered_by,
             models=self.models,
             spend_max_microusd=self.config.spend_max_microusd,
