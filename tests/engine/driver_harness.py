@@ -42,7 +42,7 @@ class Harness:
         self.base, self.stdout, self._numbers = base, {}, count()
         journal = Journal(None, None, self._on_output)
         self.engine = AuctionEngine(
-            stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=32
+            stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=128
         )
         self.engine.announce()
         self.driver = self.engine.drivers[driver]

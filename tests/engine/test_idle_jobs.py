@@ -11,6 +11,7 @@ import pytest
 
 from engine.driver_harness import Harness
 from maxwell.engine.core import idle_jobs
+from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
 from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
@@ -146,3 +147,20 @@ def test_receipts_cover_idle_jobs(node: Node, monkeypatch: pytest.MonkeyPatch) -
 def test_account_of_idle_jobs_receives_basic_income(node: Node) -> None:
     samples = list(node.engine.processes.account_samples())
     assert [entry.config.account for entry in samples] == ["a"]
+
+
+def test_long_queue_is_retried_once_a_second(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine, attempts = node.engine, []
+    spec = node.spec("hello")
+    admitted = node.driver.prepare([spec], node.base)[spec.name]
+    queue = [engine.add(node.spec("hello"), admitted) for _ in range(LARGE_FLEET_SIZE + 1)]
+    with monkeypatch.context() as patch:
+        patch.setattr(engine.placement, "place", attempts.append)
+        engine.end_epoch()
+        assert attempts == queue
+        for _ in range(LARGE_FLEET_SETTLE_EPOCHS):
+            engine.end_epoch()
+        assert attempts == 2 * queue
+    for entry in queue:
+        engine.end(entry, KILLED, 0)
+        engine.forget(entry)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.process_state import MOVED, TREND_NS, ExitStatus, ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
@@ -38,9 +39,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.stats import StatsSampler
 
-LARGE_FLEET_SIZE: Final = 64
-"""Above this many processes, settlement and metrics run once a second, not every epoch."""
-LARGE_FLEET_SETTLE_EPOCHS: Final = 10
 RECOUNT_EPOCHS: Final = 600
 """Interval between recounts of every ledger balance while settlements skip idle jobs."""
 
@@ -215,9 +213,11 @@ class Engine(ABC):
         self.processes.wake(entry)
 
     def refresh(self, entry: ProcessEntry) -> ProcessEntry:
-        """Updates the usage that an idle process displays, and returns the process."""
+        """Updates the usage that an idle or pending process displays, and returns the process."""
         now_ns = self.clock.elapsed_ns
-        if entry.is_alive and entry.slot is not None and now_ns - entry.seen_ns > TREND_NS:
+        if entry.exit_status is None and entry.slot is None:
+            entry.seen_ns = now_ns
+        elif entry.is_alive and now_ns - entry.seen_ns > TREND_NS:
             entry.update_meter(now_ns, self.processes.slot(entry))
         return entry
 
@@ -307,7 +307,7 @@ class Engine(ABC):
         if entry.exit_status is not None:
             return
         if not entry.placed:
-            entry.exit_status = status
+            entry.exit_status, entry.seen_ns = status, self.clock.elapsed_ns
             self.processes.end(entry)
             fields = {"outcome": status.outcome, "cause": status.cause, "reason": status.reason}
             self.journal.event("died", t_ns, process=entry.name, **fields)

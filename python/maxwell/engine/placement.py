@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
+from maxwell.engine.core.pending_jobs import PendingJobs
 from maxwell.engine.core.process_state import CELLS_LOST, MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
@@ -64,6 +65,7 @@ class Placement(Subsystem):
         self._movable: dict[int, ProcessEntry] = {}
         """The placed processes that have not started, by pid."""
         self._limits = limits
+        self._pending = PendingJobs(engine, processes)
         self._waiting: dict[bool, OrderedDict[int, ProcessEntry]] = {
             has_tasks: OrderedDict() for has_tasks in (False, True)
         }
@@ -81,11 +83,8 @@ class Placement(Subsystem):
         self.apply_kills()
         self._place_waiting()
         self._report_shortages()
-        now_ns = self._engine.clock.elapsed_ns
-        for entry in list(self._processes.pending.values()):
-            entry.seen_ns = now_ns
-            if entry.config.start_after_ns <= now_ns and not (entry.is_queued or entry.shortage):
-                self.place(entry)
+        for entry in self._pending.take_due():
+            self.place(entry)
 
     def poll(self) -> None:
         """Starts waiting processes in place of those that have exited."""

@@ -482,7 +482,7 @@ class RequestDispatcher:
             from maxwell.observe.process_list_format import bill_text, exit_status_text
 
             waiting = self.batches.waiting_job(name)
-            why = "" if waiting is None else explain_process(waiting)
+            why = "" if waiting is None else explain_process(self._engine.refresh(waiting))
             return f"{exit_status_text(batch)}\n{bill_text(batch)}\n{why}"
         entry = self._engine.processes.by_name.get(name)
         exited = self._exited.get(self._exited_by_name.get(name, 0))
@@ -607,7 +607,8 @@ class RequestDispatcher:
     def _publish_event(
         self, change: api.What, entry: ProcessEntry, status: api.Process | None = None
     ) -> None:
-        event = api.Change(change=change, process=status or process_status(entry))
+        status = status or process_status(self._engine.refresh(entry))
+        event = api.Change(change=change, process=status)
         self._channel.put(messages.ProcessChanged(event), can_wait=entry.is_local_batch_job)
 
     def _schedule_restart(self, entry: ProcessEntry) -> bool:

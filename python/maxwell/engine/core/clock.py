@@ -12,6 +12,9 @@ from typing import Final
 from maxwell.units import NS_PER_S
 
 EPOCH_NS: Final = 100_000_000
+LARGE_FLEET_SIZE: Final = 64
+"""Above this many processes, settlement and metrics run once a second, not every epoch."""
+LARGE_FLEET_SETTLE_EPOCHS: Final = 10
 
 
 class RunClock:

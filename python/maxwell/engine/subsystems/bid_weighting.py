@@ -83,9 +83,11 @@ class BidWeighting(Subsystem):
             self._novelty.setdefault(entry.number, NoveltyDetector()).feed(event.data)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Recomputes the multiplier of each bidder that has a process."""
+        """Recomputes the multiplier of each bidder that has a process which is not idle."""
         del slots
-        active = {self._count(entry): entry for entry in self._processes.by_name.values()}
+        processes = self._processes
+        entries = processes.awake if processes.idle else processes.by_name
+        active = {self._count(entry): entry for entry in entries.values()}
         self._reset_novel_bidders()
         for key, entry in active.items():
             bidder = self._bidders[key] = self._bidders.pop(key)
@@ -97,7 +99,7 @@ class BidWeighting(Subsystem):
                 now_ns = self._engine.clock.elapsed_ns
                 self._engine.journal.event("quality", now_ns, **names, quality_ppm=quality.ppm)
             self._send(entry, quality.ppm)
-        while len(self._bidders) > len(active) + IDLE_ACCOUNTS_MAX:
+        while not processes.idle and len(self._bidders) > len(active) + IDLE_ACCOUNTS_MAX:
             del self._bidders[next(iter(self._bidders))]
 
     def before_exit(self, entry: ProcessEntry) -> None:
@@ -137,10 +139,17 @@ class BidWeighting(Subsystem):
 
     def _reset_novel_bidders(self) -> None:
         """Clears the usage history of bidders that have no rewards and print novel output."""
+        verdicts = [
+            (number, is_new)
+            for number, detector in self._novelty.items()
+            if (is_new := detector.evaluate()) is not None
+        ]
+        if not verdicts:
+            return
         rewarded = {self._counted[e.number][0] for e in self._processes if e.config.rewards}
-        for number, detector in self._novelty.items():
-            key, is_new = self._counted[number][0], detector.evaluate()
-            if key in rewarded or is_new is None:
+        for number, is_new in verdicts:
+            key = self._counted[number][0]
+            if key in rewarded:
                 continue
             if is_new:
                 self._bidders[key].quality.reset_window()
