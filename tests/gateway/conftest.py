@@ -64,7 +64,7 @@ class SoleGateway(handle.Gateway):
 
     def close(self) -> list[ModelBill]:
         with closing(self.process):
-            return super().close()
+            return super().close(may_wait=True)
 
 
 class ThreadGateway(SoleGateway):

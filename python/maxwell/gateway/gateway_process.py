@@ -6,6 +6,7 @@ The process is spawned on the first connection (socket activation), or earlier b
 
 from __future__ import annotations
 
+import mmap
 import os
 import select
 import socket
@@ -32,7 +33,8 @@ if TYPE_CHECKING:
 
 BACKLOG: Final = 4_096
 """Every job may connect while the process starts."""
-_READ_BYTES: Final = 1 << 16
+_READ_BYTES: Final = 1 << 18
+"""More than the socket holds, so that a job that is closing sees all of its settlements."""
 _RETRY_S: Final = 1.0
 """Delay after the process could not be spawned for lack of memory, processes or descriptors."""
 
@@ -40,7 +42,7 @@ _RETRY_S: Final = 1.0
 class ServedJob(Protocol):
     """The engine's side of one job; see `Gateway`."""
 
-    inbox: deque[ToOwner | None]
+    inbox: list[ToOwner | None]
     """Messages that `serve` has yet to handle. None means that the process has exited."""
     listener: socket.socket | None
     failure: OSError | None
@@ -69,6 +71,7 @@ class GatewayProcess:
         self._listener: socket.socket | None = None
         self._control: socket.socket | None = None
         self._process: subprocess.Popen[bytes] | None = None
+        self._buffer = memoryview(mmap.mmap(-1, _READ_BYTES, mmap.MAP_PRIVATE))
         self._incoming = bytearray()
         self._outgoing: deque[tuple[memoryview, socket.socket | None]] = deque()
         self._is_send_blocked = False
@@ -78,7 +81,6 @@ class GatewayProcess:
         self._waiting: dict[int, None] = {}
         """The jobs with a waiting call, oldest first."""
         self._retry_at: float | None = None
-        self._is_unresponsive = False
         self._exited_cpu_ns = 0
         self.port = 0
         self.busy: set[int] = set()
@@ -161,15 +163,10 @@ class GatewayProcess:
             os.eventfd_write(self._wake, 1)
 
     def wait(self, deadline: float) -> bool:
-        """Waits for messages, then calls `receive`. Returns false at the deadline.
-
-        After one missed deadline, it does not wait again until the process has sent something.
-        """
+        """Waits for messages, then calls `receive`. Returns false at the deadline."""
         with suppress(BlockingIOError):
             os.eventfd_read(self._wake)
-        left_s = 0.0 if self._is_unresponsive else deadline - time.monotonic()
-        is_readable = bool(wait_readable(self, timeout_s=left_s))
-        self._is_unresponsive |= not is_readable
+        is_readable = bool(wait_readable(self, timeout_s=deadline - time.monotonic()))
         self.receive()
         return is_readable and time.monotonic() < deadline
 
@@ -263,7 +260,7 @@ class GatewayProcess:
         self._process = None
         self._incoming.clear()
         self._outgoing.clear()
-        self._is_send_blocked = self._is_unresponsive = False
+        self._is_send_blocked = False
 
     def _on_exit(self) -> None:
         self._reap()
@@ -324,7 +321,7 @@ class GatewayProcess:
     def _read(self) -> None:
         assert self._control is not None
         try:
-            data = self._control.recv(_READ_BYTES)
+            data = self._buffer[: self._control.recv_into(self._buffer)]
         except BlockingIOError:
             return
         except OSError:
@@ -332,7 +329,6 @@ class GatewayProcess:
         if not data or len(self._incoming) > LINE_BYTES_MAX:
             self._on_exit()
             return
-        self._is_unresponsive = False
         self._incoming += data
         *lines, self._incoming = self._incoming.split(b"\n")
         for line in lines:

@@ -14,7 +14,6 @@ import shutil
 import socket
 import tempfile
 import time
-from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -110,7 +109,7 @@ class Gateway:
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
-        self.inbox: deque[ToOwner | None] = deque()
+        self.inbox: list[ToOwner | None] = []
         self.listener: socket.socket | None = None
         self._socket_directory: Path | None = None
         self._close_by: float | None = None
@@ -225,12 +224,13 @@ class Gateway:
 
     def serve(self) -> None:
         """Handles the messages in `inbox`, and retries the calls that are waiting."""
-        while self.inbox:
-            self._handle_message(self.inbox.popleft())
+        inbox, self.inbox = self.inbox, []
+        for message in inbox:
+            self._handle_message(message)
         self._serve_waiting()
 
     def stop(self) -> bool:
-        """Cancels the job's calls without blocking; returns whether `close` need not wait."""
+        """Cancels the job's calls without blocking; returns whether it is time to `close`."""
         if self._close_by is None:
             self._close_by = time.monotonic() + _CLOSE_S_MAX
             self._drop_waiting()
@@ -238,18 +238,21 @@ class Gateway:
                 self.process.send(self.number, Close())
         return not self._held or time.monotonic() >= self._close_by
 
-    def close(self) -> list[ModelBill]:
+    def close(self, *, may_wait: bool = False) -> list[ModelBill]:
         """Ends the job and returns per-model bills.
 
-        Calls in flight are aborted. This waits briefly for the process to settle them, unless
-        `stop` has returned true. Any that it does not settle are charged their full reservation.
+        Calls in flight are aborted, and those that the process has not settled are charged their
+        full reservation. To let it settle them, first poll until `stop` returns true.
+
+        Args:
+            may_wait: whether to block until then instead, because there is no other job to serve.
         """
         if self.number != NO_JOB:
             self.stop()
             assert self._close_by is not None
             self.process.receive()
             self.serve()
-            while self._held and self.process.wait(self._close_by):
+            while may_wait and self._held and self.process.wait(self._close_by):
                 self.serve()
             self.serve()
             self._charge_unfinished()

@@ -223,7 +223,7 @@ class ModelCalls(PurseOwner):
         if self._is_closed:
             return
         self._is_closed = True
-        self.gateway.close()
+        self.gateway.close(may_wait=self._context.mode == "command")
         entry = self._entry
         if self.gateway.failure is not None:
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
