@@ -5,6 +5,9 @@ Agents run in a single-cell fleet against a local mock provider.
 
 from __future__ import annotations
 
+import json
+import os
+import signal
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +18,7 @@ import pytest
 import maxwell
 from executor.sandbox import sandbox_error
 from gateway.provider import Provider, serving
+from gateway.test_registered_models import child_running
 from support.fleets import run
 from support.program import await_true
 
@@ -101,6 +105,48 @@ while not os.path.exists({str(arrived)!r}):
     assert [(bill.calls, bill.cost_microusd) for bill in staying.models] == [(1, CHAT_MICROUSD)]
     first, second = addresses.read_text().split()
     assert first == second
+
+
+@pytest.mark.extended
+def test_official_clients_continue_after_the_gateway_is_killed(
+    provider: Provider, tmp_path: Path
+) -> None:
+    rest = 'max_tokens=600, messages=[{"role": "user", "content": "hold"}])'
+    programs = {
+        "openai": f'OpenAI().chat.completions.create(model="gpt-4o-mini", {rest}',
+        "anthropic": f'Anthropic().messages.create(model="claude-sonnet-4-5", {rest}',
+    }
+
+    def kill_during_calls(_: object) -> None:
+        if len(provider.seen) == len(programs) and not provider.released.is_set():
+            os.kill(child_running(os.getpid(), "gateway.main"), signal.SIGKILL)
+            provider.released.set()
+
+    commands = {
+        name: [sys.executable, "-c", f"import {name}; {name}.{call}"]
+        for name, call in programs.items()
+    }
+    report = run(
+        [
+            agent(
+                provider, name, 0, account="lab", command=command, funds="5 kJ", spend_max="1 USD"
+            )
+            for name, command in commands.items()
+        ],
+        accounts=[{"name": "lab", "funds": "500 kJ"}],
+        budget="501 kJ",
+        deterministic=False,
+        out=tmp_path / "run",
+        on_view=kill_during_calls,
+    ).report
+    events = map(json.loads, (tmp_path / "run" / "events.jsonl").read_text().splitlines())
+    reserved = [event for event in events if event.get("step") == "reserved"]
+    for name, retry_microusd in (("openai", CHAT_MICROUSD), ("anthropic", 9_420)):
+        lost = next(int(event["cost_microusd"]) for event in reserved if event["process"] == name)
+        (bill,) = report.processes[name].models
+        assert report.processes[name].outcome == "finished"
+        assert (bill.calls, bill.reserve_charged) == (2, 1)
+        assert bill.cost_microusd == lost + retry_microusd
 
 
 def test_call_is_rejected_when_account_is_empty(provider: Provider) -> None:

@@ -6,15 +6,19 @@ import gc
 import json
 import os
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 
+import aiohttp
 import httpx2
+import msgspec
 import pytest
+from aiohttp import web
 
 from maxwell.errors import ConfigError
-from maxwell.gateway import connections, handle, http_helpers, job_limits
+from maxwell.gateway import connections, gateway_process, handle, job_limits, large_requests
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.gateway_process import GatewayProcess
 from maxwell.gateway.job_server import JobServer
@@ -23,8 +27,8 @@ from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true
 
 from .conftest import ThreadProcess
-from .provider import serving
-from .test_clients import CHAT_MICROUSD, MINI, user_messages
+from .provider import ANSWERS, EVENTS, Handler, serving
+from .test_clients import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
 
 CHAT = "/openai/v1/chat/completions"
 BODY = {"model": MINI, "messages": user_messages("?"), "max_tokens": 1_000}
@@ -69,6 +73,13 @@ class Engine:
         connection = HTTPConnection("127.0.0.1", self.process.port, timeout=HANG_S)
         connection.connect()
         return self.stack.enter_context(closing(connection))
+
+    def call(self, job, connection):
+        """Makes a call on a connection that stays open, and returns its status."""
+        connection.request("POST", CHAT, json.dumps(BODY), {"x-api-key": job.key})
+        response = self.run(connection.getresponse)
+        response.read()
+        return response.status
 
     def hold(self, job):
         """Starts a call that the provider does not answer until it is released."""
@@ -178,11 +189,117 @@ def test_buffer_limit_applies_to_one_job(engine, provider, monkeypatch):
 
 
 def test_large_request_is_served_unless_it_has_too_many_values(engine, monkeypatch):
-    monkeypatch.setattr(http_helpers, "_REQUEST_COMPLEXITY_MAX", 1_000)
+    monkeypatch.setattr(large_requests, "_REQUEST_COMPLEXITY_MAX", 1_000)
     job = engine.job()
     large = BODY | {"messages": user_messages("x" * 300_000)}
     assert engine.post(job.key, body=large).status_code == 200
     assert engine.post(job.key, body=large | {"padding": [[]] * 200}).status_code == 413
+
+
+def test_jobs_together_cannot_exhaust_the_buffers(provider, monkeypatch):
+    monkeypatch.setattr(job_limits, "POOL_BYTES", 1_000_000, raising=False)
+    large = {"messages": user_messages("hold" + "x" * 300_000)}
+    with running(ThreadProcess(), provider) as engine:
+        first, second, small = engine.job(), engine.job(), engine.job()
+        waiting = engine.connect()
+        engine.run(
+            lambda: waiting.request(
+                "POST", CHAT, json.dumps(BODY | large), {"x-api-key": first.key}
+            )
+        )
+        engine.until(lambda: provider.seen)
+        body = BODY | {"messages": user_messages("x" * 300_000)}
+        assert engine.post(second.key, body=body).status_code == 429
+        assert engine.post(small.key).status_code == 200
+        provider.released.set()
+        assert engine.run(waiting.getresponse).status == 200
+        assert engine.post(second.key, body=body).status_code == 200
+
+
+def test_large_bodies_are_never_decoded_in_the_gateway_process(provider, start, monkeypatch):
+    padding, sizes, decode = {"padding": [[]] * 20_000}, [], msgspec.json.decode
+
+    def recording_decode(data, **options):
+        sizes.append(len(data))
+        return decode(data, **options)
+
+    monkeypatch.setattr(msgspec.json, "decode", recording_decode)
+    for path, answer in list(ANSWERS.items()):
+        monkeypatch.setitem(ANSWERS, path, lambda text, answer=answer: answer(text) | padding)
+    for path, events in list(EVENTS.items()):
+        padded = f'data: {json.dumps(padding)[:-1]}, "'
+        monkeypatch.setitem(
+            EVENTS,
+            path,
+            lambda *args, events=events, padded=padded: [
+                event.replace('data: {"', padded) for event in events(*args)
+            ],
+        )
+    chat = {"model": MINI, "messages": user_messages("?"), "extra_body": padding}
+    message = chat | {"model": SONNET, "max_tokens": 600}
+    with start(Purse(None, 5_000_000)) as run:
+        client = run.openai()
+        assert client.chat.completions.create(**chat).choices[0].message.content == SENTENCE
+        chunks = list(client.chat.completions.create(**chat, stream=True))
+        assert "".join(chunk.choices[0].delta.content or "" for chunk in chunks) == SENTENCE
+        assert run.anthropic().messages.create(**message).content[0].text == SENTENCE
+        with run.anthropic().messages.stream(**message) as stream:
+            assert stream.get_final_text() == SENTENCE
+        refused = run.http().post(CHAT, json=BODY | padding | {"background": True})
+        assert (refused.status_code, "background" in refused.text) == (400, True)
+        bills = [(b.model, b.calls, b.refused, b.cost_microusd) for b in run.close()]
+    assert bills == [(MINI, 2, 1, 2 * CHAT_MICROUSD), (SONNET, 2, 0, 2 * 9_420)]
+    assert all(seen.body["padding"] == padding["padding"] for seen in provider.seen)
+    assert provider.seen[1].body["stream_options"] == {"include_usage": True}
+    assert max(sizes, default=0) < 20_000
+
+
+def test_idle_job_holds_no_response_or_upstream_session(engine, monkeypatch):
+    def held():
+        gc.collect()
+        objects = gc.get_objects()
+        return {id(one) for one in objects if type(one) is aiohttp.ClientSession} | {
+            id(one) for one in objects if type(one) is web.Response and one.body
+        }
+
+    monkeypatch.setattr("maxwell.gateway.upstream_pool._KEEPALIVE_S", 0.001)
+    before, job, connection = held(), engine.job(), engine.connect()
+    assert engine.call(job, connection) == 200
+    engine.until(lambda: held() <= before)
+    assert engine.call(job, connection) == 200
+
+
+def test_idle_connections_give_way_when_descriptors_run_out(provider, monkeypatch):
+    popen, limited = subprocess.Popen, ["sh", "-c", 'ulimit -n 64 && exec "$@"', "sh"]
+    monkeypatch.setattr(subprocess, "Popen", lambda argv, **rest: popen(limited + argv, **rest))
+    monkeypatch.setattr(Handler, "protocol_version", "HTTP/1.0")  # Closes upstream connections.
+    with running(GatewayProcess(), provider) as engine:
+        busy = engine.job(has_socket=False)
+        waiting = engine.hold(busy)
+        for _ in range(64):
+            assert engine.call(engine.job(has_socket=False), engine.connect()) == 200
+        late = engine.job()
+        assert engine.post(late.key, through=late).status_code == 200
+        provider.released.set()
+        assert engine.run(waiting.getresponse).status == 200
+
+
+def test_clients_that_wait_for_the_process_are_all_served(engine, monkeypatch):
+    monkeypatch.setattr(connections, "ANONYMOUS_CONNECTIONS_MAX", 12)
+    monkeypatch.setattr(connections, "_ACCEPTS_MAX", 1)
+    jobs = [engine.job() for _ in range(100)]
+    waiting = [engine.connect() for _ in range(24)]
+    for job, connection in zip(reversed(jobs), waiting, strict=False):
+        connection.request("POST", CHAT, json.dumps(BODY), {"x-api-key": job.key})
+    assert [engine.run(connection.getresponse).status for connection in waiting] == [200] * 24
+
+
+def test_job_cannot_choose_a_proxy(engine, provider):
+    with serving() as proxy:
+        address = proxy.environ["ANTHROPIC_BASE_URL"]
+        job = engine.job({"http_proxy": address, "all_proxy": address, "no_proxy": ""})
+        assert engine.post(job.key).status_code == 200
+    assert (len(provider.seen), proxy.seen) == (1, [])
 
 
 def test_unusable_settings_fail_only_their_job(engine):
@@ -223,7 +340,7 @@ def test_jobs_survive_a_stopped_and_a_killed_process(provider, monkeypatch):
             engine.job(padding).close()
         late = engine.job()
         with monkeypatch.context() as patch:
-            patch.setattr(handle, "_CLOSE_S_MAX", 0.01)
+            patch.setattr(gateway_process, "wait_readable", lambda *_, **__: pytest.fail("waited"))
             ending.close()
         assert (costs(ending), second.in_flight) == ([(1, reserved)], 1)
 

@@ -20,10 +20,34 @@ ANONYMOUS_CONNECTIONS_MAX: Final = 512
 """TCP connections that have not sent a valid key. A new one replaces the oldest."""
 _DESCRIPTORS_DIVISOR: Final = 8
 """A call uses up to three descriptors, so one job cannot take half of the process's limit."""
+_CONNECTION_DESCRIPTORS: Final = 2
+"""A client's connection, and the provider's."""
 _ACCEPTS_MAX: Final = 16
 """Connections accepted from one listener before other work gets a turn."""
 _ACCEPT_RETRY_S: Final = 0.1
 _READ_BUFFER_BYTES: Final = 1 << 16
+
+
+class DescriptorPool:
+    """Divides the process's descriptors among all jobs' listeners and connections.
+
+    A job may hold no more than remain free. An eighth is kept for new listeners and other files.
+
+    Attributes:
+        idle: the connections that are between requests, oldest first.
+    """
+
+    def __init__(self) -> None:
+        self.size = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        self.free = self.size - self.size // _DESCRIPTORS_DIVISOR
+        self.idle: dict[Connection, None] = {}
+
+    def make_room(self, held: int) -> bool:
+        """Closes idle connections until a job with `held` of them may have one more, if it can."""
+        needed = (held + 1) * _CONNECTION_DESCRIPTORS
+        while self.free < needed and self.idle:
+            next(iter(self.idle)).abort()
+        return self.free >= needed
 
 
 class Connection(web.RequestHandler):
@@ -39,6 +63,7 @@ class Connection(web.RequestHandler):
         self.group = group
         self._stream: asyncio.Transport | None = None
         self._is_aborted = False
+        self._response: web.StreamResponse | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -52,6 +77,31 @@ class Connection(web.RequestHandler):
         self.group.discard(self)
         super().connection_lost(exc)
 
+    def data_received(self, data: bytes) -> None:
+        self.group.pool.idle.pop(self, None)
+        super().data_received(data)
+
+    def begin_request(self) -> None:
+        """Keeps the connection from being closed as idle until the current task ends."""
+        task = asyncio.current_task()
+        assert task is not None
+        self.group.pool.idle.pop(self, None)
+        task.add_done_callback(self._end_request)
+
+    def end_with(self, response: web.StreamResponse) -> None:
+        """Frees the current request's response once it is written.
+
+        aiohttp would keep it until the connection's next request.
+        """
+        self._response = response
+
+    def _end_request(self, _: object) -> None:
+        response, self._response = self._response, None
+        if isinstance(response, web.Response):
+            response.body = None
+        if not (self._is_aborted or self._stream is None or self._stream.get_write_buffer_size()):
+            self.group.pool.idle[self] = None
+
     def abort(self) -> None:
         """Closes the connection and discards unsent data."""
         self._is_aborted = True
@@ -63,10 +113,10 @@ class Connection(web.RequestHandler):
 class ConnectionGroup:
     """The connections of one job, or the anonymous ones."""
 
-    def __init__(self, *, is_anonymous: bool = False) -> None:
-        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    def __init__(self, pool: DescriptorPool, *, is_anonymous: bool = False) -> None:
+        self.pool = pool
         wanted = ANONYMOUS_CONNECTIONS_MAX if is_anonymous else JOB_CONNECTIONS_MAX
-        self.limit = min(wanted, descriptors // _DESCRIPTORS_DIVISOR)
+        self.limit = min(wanted, pool.size // _DESCRIPTORS_DIVISOR)
         self._is_anonymous = is_anonymous
         self._members: dict[Connection, None] = {}
         self._listener: socket.socket | None = None
@@ -82,6 +132,8 @@ class ConnectionGroup:
         """Takes over a listener and adds its connections to the group."""
         listener.setblocking(False)
         self._listener, self._server = listener, web.Server(handler)
+        self.pool.free -= 1
+        self.pool.make_room(0)
         self._resume()
 
     def adopt(self, connection: Connection) -> None:
@@ -94,13 +146,17 @@ class ConnectionGroup:
             return
         if len(self._members) >= self.limit:
             raise Refusal("busy", f"too many connections to the gateway (maximum {self.limit:,})")
+        if self._members and not self.pool.make_room(len(self._members)):
+            raise Refusal("busy", "too many connections to the gateway")
         connection.group.discard(connection)
-        connection.group = self
-        self._members[connection] = None
+        self._add(connection)
 
     def discard(self, connection: Connection) -> None:
         """Removes a connection from the group."""
-        self._members.pop(connection, None)
+        if connection in self._members:
+            del self._members[connection]
+            self.pool.idle.pop(connection, None)
+            self.pool.free += _CONNECTION_DESCRIPTORS
         self._resume()
 
     def close(self) -> None:
@@ -109,8 +165,14 @@ class ConnectionGroup:
         if self._listener is not None:
             self._listener.close()
             self._listener = self._server = None
+            self.pool.free += 1
         for connection in list(self._members):
             connection.abort()
+
+    def _add(self, connection: Connection) -> None:
+        connection.group = self
+        self._members[connection] = None
+        self.pool.free -= _CONNECTION_DESCRIPTORS
 
     def _resume(self) -> None:
         if self._listener is not None and not self._is_accepting:
@@ -122,6 +184,10 @@ class ConnectionGroup:
             self._is_accepting = False
             asyncio.get_running_loop().remove_reader(self._listener)
 
+    def _retry_later(self) -> None:
+        self._pause()
+        asyncio.get_running_loop().call_later(_ACCEPT_RETRY_S, self._resume)
+
     def _accept(self) -> None:
         assert self._listener is not None
         assert self._server is not None
@@ -130,18 +196,20 @@ class ConnectionGroup:
             if is_full and not self._is_anonymous:
                 self._pause()
                 return
+            if not self.pool.make_room(0 if self._is_anonymous else len(self._members)):
+                self._retry_later()
+                return
             try:
                 client, _ = self._listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError:  # Out of descriptors or memory.
-                self._pause()
-                asyncio.get_running_loop().call_later(_ACCEPT_RETRY_S, self._resume)
+                self._retry_later()
                 return
             if is_full:
                 next(iter(self._members)).abort()
             connection = Connection(self._server, self)
-            self._members[connection] = None
+            self._add(connection)
             task = asyncio.create_task(_open(connection, client))
             self._opening[task] = None
             task.add_done_callback(self._opening.pop)

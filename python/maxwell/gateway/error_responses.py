@@ -41,6 +41,9 @@ class Refusal(Exception):
         self.message = message
         self.is_recorded = is_recorded
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return Refusal, (self.kind, self.message), self.__dict__
+
     @property
     def status(self) -> int:
         """The HTTP status."""

@@ -11,10 +11,11 @@ import msgspec
 from aiohttp import web
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.http_helpers import client_headers, read_request, read_response, request_object
-from maxwell.gateway.job_limits import parse_fairly
+from maxwell.gateway.http_helpers import read_request, read_response, relayed_response
 from maxwell.gateway.json_values import as_object, as_text, decode
-from maxwell.gateway.model_request import ModelRequest, parse_request
+from maxwell.gateway.large_requests import request_object
+from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.offload import offload_if_large
 from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
@@ -34,21 +35,25 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
     match = _ADDS_ITEMS.fullmatch(f"{request.method} {route.path}")
     if match is None:
         return (await _send(request, route, upstream, data))[0]
-    added = await parse_fairly(data, lambda: _parse_items(data))
+    added = await offload_if_large(data, lambda: _count_items(data))
     name = match["id"]
     async with upstream.lock(name) if name else nullcontext():
         size = upstream.history.forget(name) if name else 0
         response, body = await _send(request, route, upstream, data)
-        if size is not None and not added.references:
-            name = name or as_text(as_object(decode(body)).get("id"))
-            upstream.history.add(name, size + added.input_tokens)
+        if size is not None and added is not None:
+            name = name or await offload_if_large(
+                body, lambda: as_text(as_object(decode(body)).get("id"))
+            )
+            upstream.history.add(name, size + added)
         return response
 
 
-def _parse_items(data: bytes) -> ModelRequest:
+def _count_items(data: bytes) -> int | None:
+    """Bounds the tokens of the items in a request; None if they refer to stored input."""
     items = msgspec.json.encode({"input": request_object(data).get("items")})
     # Any model may read the items later; this one has the highest token count per image.
-    return parse_request(RESPONSES, items, "gpt-4o-mini")
+    parsed = parse_request(RESPONSES, items, "gpt-4o-mini")
+    return None if parsed.references else parsed.input_tokens
 
 
 async def _send(
@@ -57,12 +62,13 @@ async def _send(
     try:
         async with await upstream.send(request, route.path, data or None) as response:
             body = await read_response(response)
-            headers = client_headers(response)
+            relayed = relayed_response(response, body)
+            headers = relayed.headers
             if _UPLOAD_URL in headers:
                 # Gemini clients continue a resumable upload at this URL, without a key header.
                 url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"
                 headers[_UPLOAD_URL] = f"{url}?{headers[_UPLOAD_URL].partition('?')[2]}"
-            return web.Response(status=response.status, body=body, headers=headers), body
+            return relayed, body
     except (aiohttp.ClientError, TimeoutError) as error:
         text = f"{upstream.address}: {str(error) or type(error).__name__}"
         raise Refusal("unreachable", text) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -12,7 +13,6 @@ from multidict import CIMultiDict
 from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import hold_bytes
-from maxwell.gateway.json_values import Json, as_object, decode, is_too_complex
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 BODY_BYTES_MAX: Final = 64 << 20
 """Body size limit. Providers accept 32 to 50 MB."""
-_REQUEST_COMPLEXITY_MAX: Final = 8_000_000
-"""A million arrays or objects, which is more than fits in any context window."""
+_WRITE_BYTES_MAX: Final = 4 << 20
+"""Larger responses are written in pieces, so that they do not block the event loop."""
 _HOP_BY_HOP: Final = frozenset(
     {
         "connection",
@@ -91,25 +91,14 @@ async def read_request(request: web.BaseRequest) -> bytes:
     Raises:
         Refusal: the body exceeds 64 MiB, or the job has too much data buffered.
     """
-    body = bytearray()
+    body = BytesIO()
     async for chunk in request.content.iter_any():
-        body += chunk
-        if len(body) > BODY_BYTES_MAX:
+        body.write(chunk)
+        if body.tell() > BODY_BYTES_MAX:
             raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
         if not hold_bytes(len(chunk), is_request=True):
             raise Refusal("busy", "too many large requests are in progress; send fewer at a time")
-    return bytes(body)
-
-
-def request_object(data: bytes) -> Json:
-    """Returns the JSON object in a request's body; it is empty if there is none.
-
-    Raises:
-        Refusal: the body has too many values.
-    """
-    if is_too_complex(data, _REQUEST_COMPLEXITY_MAX):
-        raise Refusal("size", "the request has too many JSON values")
-    return as_object(decode(data))
+    return body.getvalue()
 
 
 async def read_response(response: ClientResponse) -> bytes:
@@ -118,16 +107,22 @@ async def read_response(response: ClientResponse) -> bytes:
     Raises:
         Refusal: the body exceeds 64 MiB, or the job has too much data buffered.
     """
-    body = bytearray()
+    body = BytesIO()
     async for chunk in response.content.iter_any():
-        body += chunk
-        if len(body) > BODY_BYTES_MAX:
+        body.write(chunk)
+        if body.tell() > BODY_BYTES_MAX:
             raise Refusal(
                 "unreachable", f"the provider's response is larger than {BODY_BYTES_MAX >> 20} MiB"
             )
         if not hold_bytes(len(chunk)):
             raise Refusal("unreachable", "too many large responses are in progress")
-    return bytes(body)
+    return body.getvalue()
+
+
+def relayed_response(response: ClientResponse, body: bytes) -> web.Response:
+    """Builds the client's copy of a provider's response."""
+    content = BytesIO(body) if len(body) > _WRITE_BYTES_MAX else body
+    return web.Response(status=response.status, body=content, headers=client_headers(response))
 
 
 def refusal_response(refusal: Refusal, protocol: str) -> web.Response:

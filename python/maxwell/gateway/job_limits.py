@@ -3,31 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
+import os
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, TypeVar
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Final
 
 REQUEST_BYTES_MAX: Final = 256 << 20
 """A job that has this much buffered cannot send more."""
 BUFFERED_BYTES_MAX: Final = 512 << 20
 """The limit when reading responses. It is higher because they have been paid for."""
-_INLINE_BYTES_MAX: Final = 256 << 10
-"""Larger bodies are parsed outside the event loop."""
+POOL_BYTES: Final = max(1 << 30, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 8)
+"""The limit for all jobs together."""
 
-_Result = TypeVar("_Result")
-_parser: Final = ThreadPoolExecutor(1)
-"""Each job queues one body at a time, so jobs take turns."""
+
+class BufferPool:
+    """The memory for all jobs' bodies.
+
+    A job may hold no more than remains free, so jobs with large bodies leave room for the others.
+    """
+
+    def __init__(self) -> None:
+        self.free_bytes = POOL_BYTES
 
 
 class JobLimits:
     """One job's share of the gateway process."""
 
-    def __init__(self) -> None:
+    __slots__ = ("_starting", "buffered_bytes", "offloading", "pool")
+
+    def __init__(self, pool: BufferPool) -> None:
+        self.pool = pool
         self.buffered_bytes = 0
-        self.parsing = asyncio.Lock()
+        self.offloading = asyncio.Lock()
         self._starting = asyncio.Lock()
 
     async def admit(self, task: asyncio.Task[object]) -> None:
@@ -37,7 +43,7 @@ class JobLimits:
         """
         buffers = _RequestBuffers(self)
         _current.set(buffers)
-        task.add_done_callback(lambda _: release_bytes(buffers.size_bytes, buffers))
+        task.add_done_callback(lambda _: buffers.add(-buffers.size_bytes))
         async with self._starting:
             await asyncio.sleep(0)
 
@@ -47,28 +53,29 @@ class _RequestBuffers:
         self.job = job
         self.size_bytes = 0
 
+    def add(self, count: int) -> None:
+        self.size_bytes += count
+        self.job.buffered_bytes += count
+        self.job.pool.free_bytes -= count
+
 
 _current: Final[ContextVar[_RequestBuffers]] = ContextVar("request_buffers")
 
 
+def current_job() -> JobLimits:
+    """Returns the limits of the current request's job."""
+    return _current.get().job
+
+
 def hold_bytes(count: int, *, is_request: bool = False) -> bool:
     """Counts bytes that the current request has buffered; returns whether its job may hold them."""
-    buffers = _current.get()
-    buffers.size_bytes += count
-    buffers.job.buffered_bytes += count
-    return buffers.job.buffered_bytes <= (REQUEST_BYTES_MAX if is_request else BUFFERED_BYTES_MAX)
+    _current.get().add(count)
+    job = current_job()
+    if is_request:
+        return job.buffered_bytes <= min(REQUEST_BYTES_MAX, job.pool.free_bytes // 2)
+    return job.buffered_bytes <= min(BUFFERED_BYTES_MAX, job.pool.free_bytes)
 
 
-def release_bytes(count: int, buffers: _RequestBuffers | None = None) -> None:
-    """Stops counting bytes of a request, by default the current one."""
-    buffers = buffers or _current.get()
-    buffers.size_bytes -= count
-    buffers.job.buffered_bytes -= count
-
-
-async def parse_fairly(data: bytes, parse: Callable[[], _Result]) -> _Result:
-    """Calls `parse`, in a thread if `data` is large. It must not use the job's mutable state."""
-    if len(data) <= _INLINE_BYTES_MAX:
-        return parse()
-    async with _current.get().job.parsing:
-        return await asyncio.get_running_loop().run_in_executor(_parser, parse)
+def release_bytes(count: int) -> None:
+    """Stops counting bytes of the current request."""
+    _current.get().add(-count)

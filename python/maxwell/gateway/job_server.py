@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext
-from functools import cached_property, partial
+from contextlib import nullcontext, suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-import aiohttp
 from aiohttp import web
 
 from maxwell.gateway.azure_deployments import identify_deployment
@@ -15,11 +14,10 @@ from maxwell.gateway.connections import ConnectionGroup
 from maxwell.gateway.environment import job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
-from maxwell.gateway.http_helpers import read_request, refusal_response, request_object
-from maxwell.gateway.job_limits import JobLimits, parse_fairly
-from maxwell.gateway.json_values import Json, as_text
+from maxwell.gateway.http_helpers import read_request, refusal_response
+from maxwell.gateway.job_limits import JobLimits
+from maxwell.gateway.large_requests import parse_body, requested_model
 from maxwell.gateway.model_rate_lookup import Tariff
-from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.providers import OPENAI, PROVIDERS
@@ -27,6 +25,7 @@ from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, SubBudgets
 from maxwell.gateway.upstream import Upstream
+from maxwell.gateway.upstream_pool import UpstreamPool
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
 
 if TYPE_CHECKING:
@@ -35,14 +34,11 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_ipc import Account, Setup
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.connections import DescriptorPool
+    from maxwell.gateway.job_limits import BufferPool
     from maxwell.gateway.model_servers.transformers.service import TransformerService
 
 _REASON_LENGTH_MAX: Final = 500
-_CONNECT_TIMEOUT_S: Final = 30.0
-_KEEPALIVE_S: Final = 4.0
-"""Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
-with the close has unknown usage.
-"""
 
 
 class JobServer:
@@ -56,18 +52,23 @@ class JobServer:
     """
 
     def __init__(
-        self, setup: Setup, budget_client: BudgetClient, tls: Callable[[], ssl.SSLContext]
+        self,
+        setup: Setup,
+        budget_client: BudgetClient,
+        tls: Callable[[], ssl.SSLContext],
+        buffers: BufferPool,
+        descriptors: DescriptorPool,
     ) -> None:
         self._setup = setup
         self._budget_client = budget_client
-        self._tls = tls
         self._sub_budgets = SubBudgets(setup, budget_client)
-        self._limits = JobLimits()
-        self._session: aiohttp.ClientSession | None = None
+        self._limits = JobLimits(buffers)
+        self._pool = UpstreamPool(setup, tls)
+        self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
         self._tasks: dict[asyncio.Task[object], None] = {}
         self.key_prefix = job_prefix(setup.key)
-        self.connections = ConnectionGroup()
+        self.connections = ConnectionGroup(descriptors)
 
     def accepts(self, key: str) -> bool:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
@@ -80,6 +81,7 @@ class JobServer:
         if not (self._setup.is_confined or route.api or route.is_free):
             route = find_route(request.method, request.path, is_confined=False)
         self._tasks[task] = None
+        self._pool.on_busy()
         try:
             # A call outlives its connection if the client disconnects.
             if len(self._tasks) > (limit := self.connections.limit):
@@ -90,6 +92,8 @@ class JobServer:
             return refusal_response(refusal, route.protocol)
         finally:
             del self._tasks[task]
+            if not self._tasks:
+                self._pool.on_idle()
 
     async def close(self) -> None:
         """Cancels in-flight requests, waits for their reservations to settle and disconnects."""
@@ -100,40 +104,18 @@ class JobServer:
         if self._transformers is not None:
             self._transformers.close()
         self._budget_client.close()
-        if self._session is not None:
-            await self._session.close()
+        await self._pool.close()
 
     @cached_property
     def _tariff(self) -> Tariff:
         return Tariff(self._setup.own, self._setup.tariff_file)
 
-    @cached_property
-    def _upstreams(self) -> dict[str, Upstream]:
-        return {
-            name: Upstream(name, provider, self._open_session(), self._tariff)
-            for name, provider in self._setup.providers.items()
-        }
-
-    def _open_session(self) -> aiohttp.ClientSession:
-        """Returns the job's own pool of connections to its providers."""
-        if self._session is None:
-            timeout = aiohttp.ClientTimeout(
-                total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=self._setup.read_timeout_s
-            )
-            # Loading the system's certificates is slow, and local model servers need none.
-            addresses = (one.address.lower() for one in self._setup.providers.values())
-            tls = self._tls() if any(url.startswith("https:") for url in addresses) else True
-            connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=tls)
-            self._session = aiohttp.ClientSession(
-                connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
-            )
-        return self._session
-
     def _open_transformers(self) -> TransformerService:
         from maxwell.gateway.model_servers.transformers.service import TransformerService
 
-        session, openai = self._open_session(), self._upstreams.get(OPENAI)
-        return TransformerService(self._setup, self._budget_client, session, self._tariff, openai)
+        setup = self._setup
+        openai = self._upstream(OPENAI) if OPENAI in setup.providers else None
+        return TransformerService(setup, self._budget_client, self._pool, self._tariff, openai)
 
     async def _dispatch(
         self, request: web.BaseRequest, route: Route, key: str
@@ -155,33 +137,33 @@ class JobServer:
             if response is not None:
                 return response
         if route.is_free:
-            return await forward_free(request, route._replace(key=key), self._upstream(route))
-        body: Json = {}
+            return await forward_free(
+                request, route._replace(key=key), self._upstream(route.provider)
+            )
+        data = b""
         try:
             data = await read_request(request)
-            body = await parse_fairly(data, lambda: request_object(data))
-            return await self._call(request, route, data, body, account)
+            return await self._call(request, route, data, account)
         except Refusal as refusal:
             # Budget denials and provider failures are already recorded.
             if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
-                await self._record_rejection(route, body, refusal)
+                await self._record_rejection(route, data, refusal)
             raise
 
     async def _call(
-        self, request: web.BaseRequest, route: Route, data: bytes, body: Json, account: Account
+        self, request: web.BaseRequest, route: Route, data: bytes, account: Account
     ) -> web.StreamResponse:
-        if route.api is None and self._registered_model(route, body) is None:
+        name = "" if self._transformers is None else route.model or await requested_model(data)
+        if route.api is None and self._registered_model(route, name) is None:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
         if self._transformers is not None:
-            response = await self._transformers.call(request, route, body, len(data), account.purse)
+            response = await self._transformers.call(request, route, name, data, account.purse)
             if response is not None:
                 return response
         assert route.api is not None, "BUG: a registered model's request was not handled"
-        upstream = self._upstream(route)
-        parsed = await parse_fairly(
-            data, partial(parse_request, route.api, data, route.model, body)
-        )
+        upstream = self._upstream(route.provider)
+        parsed = await parse_body(route.api, data, route.model)
         if upstream.has_deployments and any(account.requires):
             error = await identify_deployment(
                 request, route, parsed.model, upstream, self._budget_client, account.purse
@@ -205,23 +187,27 @@ class JobServer:
                 account.purse
             )
 
-    def _upstream(self, route: Route) -> Upstream:
-        if route.provider not in self._upstreams:
-            spec = PROVIDERS[route.provider]
+    def _upstream(self, name: str) -> Upstream:
+        if (provider := self._setup.providers.get(name)) is None:
+            spec = PROVIDERS[name]
             variable = spec.keys[0] if spec.address else next(iter(spec.addresses))
             raise Refusal(
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
             )
-        return self._upstreams[route.provider]
+        if name not in self._upstreams:
+            self._upstreams[name] = Upstream(name, provider, self._pool, self._tariff)
+        return self._upstreams[name]
 
-    def _registered_model(self, route: Route, body: Json) -> str | None:
-        return None if self._transformers is None else self._transformers.served_name(route, body)
+    def _registered_model(self, route: Route, name: str) -> str | None:
+        return None if self._transformers is None else self._transformers.served_name(route, name)
 
-    async def _record_rejection(self, route: Route, body: Json, refusal: Refusal) -> None:
+    async def _record_rejection(self, route: Route, data: bytes, refusal: Refusal) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
-        model = route.model or as_text(body.get("model")) or route.path
-        provider = route.provider or "unknown"
-        if (registered := self._registered_model(route, body)) is not None:
+        name = ""
+        with suppress(Refusal):
+            name = route.model or await requested_model(data)
+        provider, model = route.provider or "unknown", name or route.path
+        if (registered := self._registered_model(route, name)) is not None:
             provider, model = REGISTERED_PROVIDER, registered
         await self._budget_client.refused(
             CallRecord(

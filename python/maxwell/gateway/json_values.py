@@ -17,12 +17,15 @@ _CONTAINER_COMPLEXITY: Final = 8
 def is_too_complex(data: bytes, limit: int = _COMPLEXITY_MAX) -> bool:
     """Returns whether decoding JSON could take more time and memory than `limit` numbers.
 
-    Decoding cannot be interrupted, and 64 MiB of empty arrays would take seconds and 1.5 GiB.
+    64 MiB of empty arrays would take seconds and 1.5 GiB.
     """
-    if len(data) * _CONTAINER_COMPLEXITY <= limit:
-        return False
+    return len(data) * _CONTAINER_COMPLEXITY > limit and complexity(data) > limit
+
+
+def complexity(data: bytes) -> int:
+    """Returns an upper bound on the cost of decoding JSON, in units of one number."""
     containers = data.count(b"[") + data.count(b"{")
-    return containers * _CONTAINER_COMPLEXITY + data.count(b":") * 4 + data.count(b",") > limit
+    return containers * _CONTAINER_COMPLEXITY + data.count(b":") * 4 + data.count(b",")
 
 
 def decode(data: bytes) -> object:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import socket
 import sys
-from typing import Final
 
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 from maxwell.util.startup_imports import startup_imports
@@ -16,14 +15,10 @@ from maxwell.util.startup_imports import startup_imports
 with startup_imports():
     from maxwell.gateway.server import run
 
-_SWITCH_INTERVAL_S: Final = 0.0005
-"""While a thread parses a large body, the event loop waits this long after each system call."""
-
 
 def main() -> None:
     """Runs the gateway server on inherited sockets."""
     raise_descriptor_limit()
-    sys.setswitchinterval(_SWITCH_INTERVAL_S)
     control, listener = (socket.socket(fileno=int(number)) for number in sys.argv[1:])
     run(control, listener)
 

@@ -46,11 +46,13 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     """A parsed request to a billed endpoint, populated by the protocol adapter.
 
     Attributes:
-        body: the JSON to forward.
+        body: the JSON to forward. If `packed` is set, it has only the keys in `added`.
+        packed: the rest of a large request's body, encoded.
         model: the requested model or deployment.
         input_tokens: an upper bound on the input, excluding `references`.
         references: IDs of stored input, each with the tokens to assume if its size is unknown.
         conversation: the ID of a stored conversation that this call extends.
+        is_stored: whether later requests can refer to an Anthropic response by its ID.
         is_batch: whether the context window applies to each input rather than to their total.
         output_tokens: the client's output token limit.
         output_floor: tokens that the model may generate regardless of any limit.
@@ -69,8 +71,10 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     body: Json
     model: str
     input_tokens: int
+    packed: bytes = b""
     references: list[tuple[str, int]] = []
     conversation: str = ""
+    is_stored: bool = False
     is_batch: bool = False
     output_tokens: int | None = None
     output_floor: int = 0

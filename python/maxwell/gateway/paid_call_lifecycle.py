@@ -7,17 +7,20 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import aiohttp
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.http_helpers import client_headers, read_response
+from maxwell.gateway.http_helpers import client_headers, read_response, relayed_response
 from maxwell.gateway.job_limits import hold_bytes, release_bytes
 from maxwell.gateway.json_values import as_object, as_objects, decode
+from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.stream_parser import EventSplitter, TooLong, UsageTracker
+from maxwell.gateway.token_count_cache import ENTRIES_MAX
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.model_bill import CallRecord
 
@@ -36,6 +39,8 @@ CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 """Client write timeout, so that a stalled client cannot hold a reservation forever."""
 _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
+_PASSES_MAX: Final = 100
+"""Pricing is slow, so a response that reports more passes counts as one without usage."""
 _SSE: Final = "text/event-stream"
 _NDJSON: Final = "application/x-ndjson"
 
@@ -73,6 +78,8 @@ class Call:
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
         self._is_settled = False
+        self._is_sent = True
+        """False while no provider can be working on the request."""
 
         def terms_of(model: str | None) -> ModelRates:
             return probe_terms or upstream.terms(model)
@@ -115,38 +122,65 @@ class Call:
             text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
             raise Refusal("unreachable", text) from error
         finally:
+            if not (self._is_settled or self._is_sent):
+                self._settle_unbilled()
             if not self._is_settled:
                 self._settle_unknown(failed=True)
 
     async def _forward(self) -> web.StreamResponse:
         while True:
+            self._is_sent = False
+            data = await self._body.encode()
+            self._is_sent = True
             async with await self._upstream.send(
-                self._request, self._path, self._body.encode(), is_extra=self._is_probe
+                self._request, self._path, data, is_extra=self._is_probe
             ) as reply:
                 if reply.status == 200:
                     self._body.accept()
                     if reply.content_type in {_SSE, _NDJSON}:
                         return await self._stream(reply)
                 body = await read_response(reply)
-                if not self._body.adjust(reply.status, body):
-                    return self._respond(reply, body)
+                self._is_sent = reply.status < 300
+                if not await self._body.adjust(reply.status, body):
+                    return await self._respond(reply, body)
 
-    def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
+    async def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
         if reply.status < 300:
-            value = decode(body)
-            payload = as_object(value)
-            state = StreamState(payload, finished=True, failed=bool(payload.get("error")))
-            if not payload:
-                # Without `alt=sse`, Gemini streams one JSON array.
-                for event in as_objects(value):
-                    self._api.read_event(state, event)
+            state = await offload_if_large(body, lambda: self._condense(self._read_body(body)))
             self._settle_reported(state, len(body))
         else:
             self._settle_unbilled()
             if reply.status < 400:
                 location = reply.headers.get("location", "an unspecified location")[:200]
                 raise Refusal("unreachable", f"{self._upstream.address} redirects to {location}")
-        return web.Response(status=reply.status, body=body, headers=client_headers(reply))
+        return relayed_response(reply, body)
+
+    def _read_body(self, body: bytes) -> StreamState:
+        value = decode(body)
+        payload = as_object(value)
+        is_failed = bool(payload.get("error"))
+        state = StreamState(payload, finished=True, complete=True, failed=is_failed)
+        if not payload:
+            # Without `alt=sse`, Gemini streams one JSON array.
+            for event in as_objects(value):
+                self._api.read_event(state, event)
+        return state
+
+    def _condense(self, state: StreamState) -> StreamState:
+        """Replaces a complete response with its usage, so that a child process can return it.
+
+        Raises:
+            TooLong: the response is incomplete, and the part that has been kept is large.
+        """
+        if not state.complete:
+            if is_large(msgspec.json.encode(state.response)):
+                raise TooLong
+            return state
+        usage = self._api.read_usage(self._parsed, state.response)
+        if usage is None or len(usage.passes) > _PASSES_MAX:
+            return replace(state, response={})
+        stored = dict(list(usage.stored.items())[-ENTRIES_MAX:])
+        return replace(state, response={}, usage=replace(usage, stored=stored))
 
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
@@ -157,26 +191,52 @@ class Call:
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
-                forwarded = await _process_chunk(chunk, events, watch)
+                forwarded = await self._process_chunk(chunk, events, watch)
                 if watch.state.complete:
                     self._settle_reported(watch.state, reply.content.total_bytes)
                 await client.write(forwarded)
                 if client.disconnected_s > DRAIN_TIMEOUT_S:
                     break
             else:
-                await client.write(watch.process_event(events.rest()))
-        except (aiohttp.ClientError, TimeoutError, TooLong):
+                await client.write(await self._process_event(events.rest(), watch))
+        except (aiohttp.ClientError, TimeoutError, TooLong, Refusal):
             client.abort()
         finally:
             self._settle_reported(watch.state, reply.content.total_bytes)
         await client.close()
         return response
 
+    async def _process_chunk(
+        self, chunk: bytes, events: EventSplitter, watch: UsageTracker
+    ) -> bytes:
+        """Returns the bytes to forward.
+
+        Raises:
+            TooLong: an event is too long, or the job has too much data buffered.
+        """
+        if not hold_bytes(len(chunk)):
+            raise TooLong
+        forwarded: list[bytes] = []
+        for event in events.feed(chunk):
+            forwarded.append(await self._process_event(event, watch))
+            release_bytes(len(event))
+            if len(forwarded) % _EVENTS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        return b"".join(forwarded)
+
+    async def _process_event(self, event: bytes, watch: UsageTracker) -> bytes:
+        if not is_large(event):
+            return watch.process_event(event)
+        forwarded, watch.state = await offload(
+            lambda: (watch.process_event(event), self._condense(watch.state))
+        )
+        return forwarded
+
     def _settle_reported(self, state: StreamState, received_bytes: int) -> None:
         """Charges the provider-reported usage if it is final, or else the worst-case cost."""
         if self._is_settled:
             return
-        usage = self._api.read_usage(self._parsed, state.response)
+        usage = state.usage or self._api.read_usage(self._parsed, state.response)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
             with suppress(ValueError):
@@ -203,23 +263,6 @@ class Call:
     def _settle(self, record: CallRecord) -> None:
         self._is_settled = True
         self._budget_client.settle(self._reserved.number, record)
-
-
-async def _process_chunk(chunk: bytes, events: EventSplitter, watch: UsageTracker) -> bytes:
-    """Returns the bytes to forward.
-
-    Raises:
-        TooLong: an event is too long, or the job has too much data buffered.
-    """
-    if not hold_bytes(len(chunk)):
-        raise TooLong
-    forwarded: list[bytes] = []
-    for event in events.feed(chunk):
-        release_bytes(len(event))
-        forwarded.append(watch.process_event(event))
-        if len(forwarded) % _EVENTS_PER_TURN == 0:
-            await asyncio.sleep(0)
-    return b"".join(forwarded)
 
 
 class ClientStream:

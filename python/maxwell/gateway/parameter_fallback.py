@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.gateway.large_requests import with_body
+
 if TYPE_CHECKING:
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import ApiAdapter
@@ -51,11 +53,14 @@ class OutgoingBody:
             is_guess or self.limit < reserved.bound.longest
         )
 
-    def encode(self) -> bytes:
+    async def encode(self) -> bytes:
         """Returns the body with the current parameters."""
+        return await with_body(self._request, self._encode)
+
+    def _encode(self, request: ModelRequest) -> bytes:
         if self.limit is None:
-            return msgspec.json.encode(self._request.body)
-        return msgspec.json.encode(self._api.with_limit(self._request, self.limit, self._keys[0]))
+            return msgspec.json.encode(request.body)
+        return msgspec.json.encode(self._api.with_limit(request, self.limit, self._keys[0]))
 
     def accept(self) -> None:
         """Remembers the parameter adjustments that made the provider accept the request."""
@@ -63,7 +68,7 @@ class OutgoingBody:
             self._facts.chat_keys = self._keys[0]
         self._facts.output_max = self._output_max or self._facts.output_max
 
-    def adjust(self, status: int, error: bytes) -> bool:
+    async def adjust(self, status: int, error: bytes) -> bool:
         """Adjusts the parameter that the provider rejected, and returns whether to retry."""
         if status not in _REJECTED:
             return False
@@ -78,7 +83,7 @@ class OutgoingBody:
         names_limit, names_context = _LIMIT_KEY.search(text), _CONTEXT.search(text)
         stated_limit = _HIGHEST.search(text)
         if names_limit and not stated_limit and _BAD_KEY.search(text):
-            return self._try_next_key()
+            return await self._try_next_key()
         if self._request.output_tokens is not None or not (names_limit or names_context):
             return False
         self._lowerings += 1
@@ -91,10 +96,10 @@ class OutgoingBody:
             self.limit, self.is_lowered = self.limit // 2, True
         return self.limit >= self._shortest and self._lowerings <= _LOWERINGS_MAX
 
-    def _try_next_key(self) -> bool:
+    async def _try_next_key(self) -> bool:
         if len(self._keys) == 1:
             return False
-        rejected = self.encode()
+        rejected = await self.encode()
         del self._keys[0]
         self._changed_keys = True
-        return self.encode() != rejected
+        return await self.encode() != rejected

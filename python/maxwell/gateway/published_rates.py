@@ -10,7 +10,7 @@ import logging
 import re
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, lru_cache
 from importlib.metadata import version
 from itertools import product
 from math import ceil
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 _JOULES_PER_KWH: Final = 3_600_000
 _TOKENS: Final = 1_000
 """Sampling step for the energy estimate, which is linear in the token count."""
+_CACHED_MODELS: Final = 1_000
 NAME_LENGTH_MAX: Final = 200
 _ENERGY_PROVIDERS: Final = (
     "openai", "anthropic", "google_genai", "mistralai", "cohere", "huggingface_hub"
@@ -103,6 +104,7 @@ def find_output_max(model: str) -> int | None:
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
 
 
+@lru_cache(_CACHED_MODELS)
 def find_energy_rates(model: str) -> EnergyRates | None:
     """Returns a model's energy estimate; None if it is unlisted or `ecologits` is missing."""
     try:

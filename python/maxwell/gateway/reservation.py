@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.json_values import as_list
+from maxwell.gateway.large_requests import with_body
 from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
 from maxwell.gateway.token_count_cache import prefix_digests
 from maxwell.records.energy_cost_pair import Amount
@@ -66,7 +69,6 @@ class Reserver:
 
     Attributes:
         at: the time used to look up prices, for both the reservation and the bill.
-        digest: the key under which to remember the call's input size; may be empty.
     """
 
     def __init__(
@@ -88,14 +90,14 @@ class Reserver:
             upstream.history.get(name) or assumed for name, assumed in parsed.references
         )
         self._input_tokens = parsed.input_tokens + self._stored_tokens
-        # Reported input describes the request only if the provider neither adds nor drops any.
-        is_edited = parsed.body.get("context_management") or parsed.body.get("truncation") == "auto"
-        self._digests: list[tuple[str, list[object]]] = []
-        if parsed.input_tokens > _COUNT_FROM_TOKENS and not (parsed.attempts or is_edited):
-            self._digests = prefix_digests(parsed, self._api.history_key)
+        self._digests: list[tuple[str, int]] = []
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
-        self.digest = self._digests[0][0] if self._digests else ""
+
+    @property
+    def digest(self) -> str:
+        """The key under which to remember the call's input size; may be empty."""
+        return self._digests[0][0] if self._digests else ""
 
     async def reserve(
         self, budget_client: BudgetClient, purse: int, record: CallRecord
@@ -105,6 +107,9 @@ class Reserver:
         Raises:
             Refusal: the budget cannot cover even the minimum output length.
         """
+        if self._parsed.input_tokens > _COUNT_FROM_TOKENS:
+            digests = partial(prefix_digests, history_key=self._api.history_key)
+            self._digests = await with_body(self._parsed, digests)
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
             most = bound.amount(bound.longest)
@@ -135,7 +140,7 @@ class Reserver:
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
             ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
             yield offer._replace(shortest=offer.bound.affordable(ample))
-            tighter = await self._count_input() or self._recall_input()
+            tighter = await self._count_input() or await self._recall_input()
             self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
         if self._parsed.open_setting and self._account_default() is None:
             # A call that finishes in the meantime may reveal the default.
@@ -174,7 +179,7 @@ class Reserver:
 
     async def _count_input(self) -> int | None:
         """Returns an upper bound on input tokens from the provider's token-count endpoint."""
-        count = self._api.count_request(self._parsed)
+        count = await with_body(self._parsed, self._encode_count_request)
         if count is None:
             return None
         tokens = await self._upstream.count_tokens(self._request, self._prefix + count[0], count[1])
@@ -184,12 +189,20 @@ class Reserver:
         tokens += tokens * percent // 100 + _MARGIN_TOKENS
         return tokens if self._api.counts_references else tokens + self._stored_tokens
 
-    def _recall_input(self) -> int | None:
+    def _encode_count_request(self, parsed: ModelRequest) -> tuple[str, bytes] | None:
+        count = self._api.count_request(parsed)
+        return None if count is None else (count[0], msgspec.json.encode(count[1]))
+
+    async def _recall_input(self) -> int | None:
         """Bounds the input tokens by adding the new messages to an earlier turn's cached count."""
-        for digest, added in self._digests:
+        for digest, covered in self._digests:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):
-                    data = msgspec.json.encode({self._api.history_key: added})
-                    new = parse_request(self._api, data, self._parsed.model).input_tokens
+                    new = await with_body(self._parsed, partial(self._tokens_after, covered))
                     return known + new - HIDDEN_TOKENS + _MARGIN_TOKENS + self._stored_tokens
         return None
+
+    def _tokens_after(self, covered: int, parsed: ModelRequest) -> int:
+        key = self._api.history_key
+        data = msgspec.json.encode({key: as_list(parsed.body[key])[covered:]})
+        return parse_request(self._api, data, parsed.model).input_tokens

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.billing_ipc import Close
 from maxwell.gateway.budget_client import BudgetClient
-from maxwell.gateway.connections import Connection, ConnectionGroup
+from maxwell.gateway.connections import Connection, ConnectionGroup, DescriptorPool
 from maxwell.gateway.control_channel import ControlChannel
 from maxwell.gateway.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import KEY_HEADERS, refusal_response
+from maxwell.gateway.job_limits import BufferPool
 from maxwell.gateway.job_server import JobServer, invalid_key
 from maxwell.gateway.published_rates import load
 from maxwell.gateway.routes import find_route
@@ -45,22 +46,26 @@ class Server:
     def __init__(self, channel: ControlChannel) -> None:
         self._channel = channel
         self._tls = cache(verifying_context)
+        self._buffers = BufferPool()
+        self._descriptors = DescriptorPool()
         self._jobs: dict[int, JobServer] = {}
         self._by_prefix: dict[str, JobServer] = {}
-        self._socket_paths: dict[int, Path] = {}
+        self._socket_paths: dict[int, str] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._unidentified = 0
         self._loading: asyncio.Future[None] | None = None
 
     async def serve(self, listener: socket.socket) -> None:
         """Serves until the engine disconnects."""
-        anonymous = ConnectionGroup(is_anonymous=True)
-        anonymous.listen(listener, partial(self._handle, None))
+        anonymous = ConnectionGroup(self._descriptors, is_anonymous=True)
+        listening = asyncio.create_task(self._listen(anonymous, listener))
         try:
             await self._channel.run(self._on_message)
         finally:
+            listening.cancel()
             anonymous.close()
-            for path in self._socket_paths.values():
+            listener.close()
+            for path in map(Path, self._socket_paths.values()):
                 # The engine was killed, or it would have closed these jobs.
                 with suppress(OSError):
                     path.unlink()
@@ -68,6 +73,11 @@ class Server:
             for number in list(self._jobs):
                 self._on_message(number, Close())
             await asyncio.gather(*self._closing, *filter(None, [self._loading]))
+
+    async def _listen(self, anonymous: ConnectionGroup, listener: socket.socket) -> None:
+        # Clients of jobs that are not yet announced would displace each other from the group.
+        await self._channel.sync()
+        anonymous.listen(listener, partial(self._handle, None))
 
     def _on_message(self, number: int, message: Setup | Close) -> None:
         if not isinstance(message, Close):
@@ -83,11 +93,13 @@ class Server:
         task.add_done_callback(self._closing.discard)
 
     def _open(self, number: int, setup: Setup) -> None:
-        job = self._jobs[number] = JobServer(setup, BudgetClient(self._channel, number), self._tls)
+        job = self._jobs[number] = JobServer(
+            setup, BudgetClient(self._channel, number), self._tls, self._buffers, self._descriptors
+        )
         if not setup.is_key_restored:
             self._by_prefix[job.key_prefix] = job
         if setup.is_confined and (listener := self._channel.take_listener()) is not None:
-            self._socket_paths[number] = Path(listener.getsockname())
+            self._socket_paths[number] = listener.getsockname()
             job.connections.listen(listener, partial(self._handle, number))
         # Registered transformers need no price data.
         if setup.providers and self._loading is None:
@@ -97,17 +109,21 @@ class Server:
         """Serves a request. `number` is the job whose Unix socket received it, if any."""
         route = find_route(request.method, request.path)
         key = _gateway_key(request) or route.key
+        connection = request.protocol
+        assert isinstance(connection, Connection)
+        connection.begin_request()
         try:
             job = await self._find_job(key) if number is None else self._jobs.get(number)
             if job is None or not job.accepts(key):
                 raise invalid_key()
-            assert isinstance(request.protocol, Connection)
-            job.connections.adopt(request.protocol)
+            job.connections.adopt(connection)
         except Refusal as refusal:
             response = refusal_response(refusal, route.protocol)
             response.force_close()
             return response
-        return await job.handle(request, route, key)
+        response = await job.handle(request, route, key)
+        connection.end_with(response)
+        return response
 
     async def _find_job(self, key: str) -> JobServer | None:
         prefix = job_prefix(key)

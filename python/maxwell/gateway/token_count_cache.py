@@ -39,23 +39,25 @@ class TokenHistory:
         return self._sizes.pop(key, None)
 
 
-def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
+def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, int]]:
     """Returns cache keys for a request's message list and its prefixes, longest first.
 
-    Each key is paired with the messages that follow that prefix.
+    Each key is paired with the number of messages in its prefix.
     """
     messages = as_list(request.body.get(history_key))
-    if not history_key or not messages:
+    # Reported input describes the request only if the provider neither adds nor drops any.
+    is_edited = request.body.get("context_management") or request.body.get("truncation") == "auto"
+    if not history_key or not messages or request.attempts or is_edited:
         return []
     settings = {
         k: v for k, v in request.body.items() if k != history_key and k not in request.added
     }
     digest = sha256(msgspec.json.encode([request.model, settings]))
-    found: list[tuple[str, list[object]]] = []
+    found: list[tuple[str, int]] = []
     older = max(0, len(messages) - _RECENT_MESSAGES - 1)
     if older:
         digest.update(msgspec.json.encode(messages[:older])[1:-1] + b",")
     for covered, message in enumerate(messages[older:], older + 1):
         digest.update(msgspec.json.encode(message) + b",")
-        found.append((digest.hexdigest(), messages[covered:]))
+        found.append((digest.hexdigest(), covered))
     return found[::-1]

@@ -15,6 +15,7 @@ import msgspec
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import find_proxy, read_response, upstream_headers
 from maxwell.gateway.json_values import as_count, as_object, decode
+from maxwell.gateway.offload import is_large
 from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
 from maxwell.gateway.published_rates import most_expensive_model
 from maxwell.gateway.token_count_cache import TokenHistory
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.billing_ipc import Provider
-    from maxwell.gateway.json_values import Json
     from maxwell.gateway.model_rate_lookup import ModelRates, Tariff
+    from maxwell.gateway.upstream_pool import UpstreamPool
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0
@@ -66,12 +67,10 @@ class Upstream:
         core_power_mw: the power of a busy core if the provider is a metered model server.
     """
 
-    def __init__(
-        self, name: str, provider: Provider, session: aiohttp.ClientSession, tariff: Tariff
-    ) -> None:
+    def __init__(self, name: str, provider: Provider, pool: UpstreamPool, tariff: Tariff) -> None:
         self._provider = provider
         self._proxy = find_proxy(provider.address)
-        self._session = session
+        self._pool = pool
         self._tariff = tariff
         self._facts: dict[str, ModelFacts] = {}
         self._missing_paths: set[str] = set()
@@ -136,7 +135,7 @@ class Upstream:
         if is_extra:
             headers.popall("Idempotency-Key", None)
             dropped.add("alt")
-        return await self._session.request(
+        return await self._pool.session().request(
             request.method,
             self.address + path.removeprefix(self._provider.replaced_prefix),
             params=[(name, value) for name, value in request.query.items() if name not in dropped],
@@ -146,25 +145,23 @@ class Upstream:
             allow_redirects=False,
         )
 
-    async def count_tokens(self, request: web.BaseRequest, path: str, body: Json) -> int | None:
+    async def count_tokens(self, request: web.BaseRequest, path: str, body: bytes) -> int | None:
         """Calls a token-count endpoint; returns None if it is missing or fails."""
         if path in self._missing_paths:
             return None
         try:
             async with (
                 asyncio.timeout(_COUNT_TIMEOUT_S),
-                await self.send(
-                    request, path, msgspec.json.encode(body), is_extra=True
-                ) as response,
+                await self.send(request, path, body, is_extra=True) as response,
             ):
                 data = await read_response(response)
         except (aiohttp.ClientError, TimeoutError, Refusal):
             return None
         # A 404 may only mean that this request names an unknown model or file.
         is_absent = response.status in {404, 405, 501} and not re.search(
-            rb"model|_id|\bid\b|file", data
+            rb"model|_id|\bid\b|file", data[:_INLINE_BYTES_MAX]
         )
         if is_absent and len(self._missing_paths) < _MODELS_MAX:
             self._missing_paths.add(path)
-        found = as_object(decode(data)) if response.status == 200 else {}
+        found = as_object(decode(data)) if response.status == 200 and not is_large(data) else {}
         return as_count(found.get("input_tokens", found.get("totalTokens"))) or None

@@ -52,6 +52,7 @@ class Messages(ApiAdapter):
         if "inference_geo" not in request.context:
             request.open_setting = "inference_geo"
         thread = as_object(body.get("thread"))
+        request.is_stored = bool(body.get("thread"))
         if thread and thread.get("type") != "create":
             request.references.append(
                 (as_text(thread.get("previous_message_id")), UNBOUNDED_TOKENS)
@@ -132,7 +133,7 @@ class Messages(ApiAdapter):
         reported = response["usage"]
         usage = Usage([], as_text(response.get("model")), texts_of(reported, *_SETTINGS))
         usage.hit_limit = response.get("stop_reason") == "max_tokens"
-        if request.body.get("thread"):
+        if request.is_stored:
             size = top["input_tokens"] + top.get("output_tokens", 0)
             usage.stored[as_text(response.get("id"))] = size
         iterations = as_objects(reported.get("iterations"))

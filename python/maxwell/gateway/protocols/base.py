@@ -80,6 +80,7 @@ class StreamState(msgspec.Struct):
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
         unreported_bytes: output received since the usage was last reported.
+        usage: the result of `read_usage`, if a large `response` has been discarded.
     """
 
     response: Json = {}
@@ -87,6 +88,7 @@ class StreamState(msgspec.Struct):
     complete: bool = False
     failed: bool = False
     unreported_bytes: int = 0
+    usage: Usage | None = None
 
 
 class ApiAdapter(ABC):

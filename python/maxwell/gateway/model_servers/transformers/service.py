@@ -13,11 +13,13 @@ from maxwell.gateway.billing_ipc import Provider
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.json_values import as_object, as_objects, as_text, decode
+from maxwell.gateway.large_requests import request_object
 from maxwell.gateway.model_rate_lookup import ModelRates, metered_rates
 from maxwell.gateway.model_servers.transformers import request_validation
 from maxwell.gateway.model_servers.transformers.call import TransformerCall, json_response
 from maxwell.gateway.model_servers.transformers.responses import model_object
 from maxwell.gateway.model_servers.transformers.worker_pool import WorkerPool
+from maxwell.gateway.offload import offload_if_large
 from maxwell.gateway.paid_call_lifecycle import is_disconnected
 from maxwell.gateway.providers import OPENAI
 from maxwell.gateway.routes import CHAT, EMBEDDINGS
@@ -25,13 +27,12 @@ from maxwell.gateway.upstream import Upstream
 from maxwell.records.model_bill import REGISTERED_PROVIDER
 
 if TYPE_CHECKING:
-    import aiohttp
-
     from maxwell.gateway.billing_ipc import ServedTransformer, Setup
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.json_values import Json
     from maxwell.gateway.model_rate_lookup import Tariff
     from maxwell.gateway.routes import Route
+    from maxwell.gateway.upstream_pool import UpstreamPool
 
 _MODELS_PATH: Final = re.compile(r"(?:/v1)?/models(?:/(?P<name>.+))?")
 _LIST_TIMEOUT_S: Final = 5.0
@@ -61,7 +62,7 @@ class TransformerService:
         self,
         setup: Setup,
         budget_client: BudgetClient,
-        session: aiohttp.ClientSession,
+        upstream_pool: UpstreamPool,
         tariff: Tariff,
         openai: Upstream | None,
     ) -> None:
@@ -70,7 +71,7 @@ class TransformerService:
         self._budget_client = budget_client
         self._openai = openai
         provider = Provider("", {}, ready=True, core_power_mw=setup.core_power_mw)
-        self._upstream = _RegisteredModels(REGISTERED_PROVIDER, provider, session, tariff)
+        self._upstream = _RegisteredModels(REGISTERED_PROVIDER, provider, upstream_pool, tariff)
         self._pool = WorkerPool()
 
     async def describe(self, request: web.BaseRequest, route: Route) -> web.Response | None:
@@ -85,9 +86,11 @@ class TransformerService:
         return None if model is None else json_response(model_object(model))
 
     async def call(
-        self, request: web.BaseRequest, route: Route, body: Json, size_bytes: int, purse: int
+        self, request: web.BaseRequest, route: Route, name: str, data: bytes, purse: int
     ) -> web.StreamResponse | None:
         """Runs and bills a request; returns None if it is for another provider's model.
+
+        `name` is the model that the request names, and `data` is its body.
 
         Raises:
             Refusal: the request is invalid, or the call fails.
@@ -95,20 +98,20 @@ class TransformerService:
         if route.provider != OPENAI:
             return None
         if self._openai is None:
-            _check_size(size_bytes)
-        name = route.model or as_text(body.get("model"))
+            _check_size(len(data))
         if not name:
             raise Refusal("request", "the request is not a JSON object that names a model")
         if (model := self._find(name)) is None:
             return None
-        _check_size(size_bytes)
+        _check_size(len(data))
         if route.api is CHAT:
-            validated = request_validation.parse_chat(body, model)
+            parse = request_validation.parse_chat
         elif route.api is EMBEDDINGS:
-            validated = request_validation.parse_embeddings(body, model)
+            parse = request_validation.parse_embeddings
         else:
             text = f"registered models serve /chat/completions and /embeddings, not {route.path}"
             raise Refusal("request", text)
+        validated = await offload_if_large(data, lambda: parse(request_object(data), model))
         async with self._pool.slot(is_proof=validated.job.proof is not None):
             if is_disconnected(request):
                 return web.Response()
@@ -122,11 +125,11 @@ class TransformerService:
                 pool=self._pool,
             ).run(purse)
 
-    def served_name(self, route: Route, body: Json) -> str | None:
+    def served_name(self, route: Route, name: str) -> str | None:
         """Returns the name of the registered model that a request selects, if any."""
         if route.provider != OPENAI:
             return None
-        model = self._by_id.get(route.model or as_text(body.get("model")))
+        model = self._by_id.get(name)
         return None if model is None else model.name
 
     def close(self) -> None:
