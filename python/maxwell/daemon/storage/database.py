@@ -113,21 +113,19 @@ class Table(Generic[K, T]):
 
     def __setitem__(self, key: K, value: T) -> None:
         self._changed[key] = value
+        self._store.mark_changed(self)
 
     def __delitem__(self, key: K) -> None:
         self._changed.pop(key, None)
         self._dropped.add(key)
+        self._store.mark_changed(self)
 
     def delete_prefix(self, start: str) -> None:
         """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
         self._deleted_prefixes.append(start)
-
-    @property
-    def is_changed(self) -> bool:
-        """Whether the table has uncommitted changes."""
-        return bool(self._changed or self._dropped or self._deleted_prefixes)
+        self._store.mark_changed(self)
 
     def write(self, connection: sqlite3.Connection) -> int:
         """Writes staged changes in the open transaction and returns the row count."""
@@ -164,6 +162,7 @@ class Store:
 
     Attributes:
         written_s: Unix time of the last write before the database was opened.
+        is_binding: whether a staged change must be committed before messages are sent.
 
     Raises:
         NodeError: MX2007 if the disk is full, MX2008 if the file is inaccessible or not a state
@@ -180,7 +179,8 @@ class Store:
     ) -> None:
         self.path: Final = path
         self.stats: Final = CommitStats()
-        self._tables: dict[str, Table[Any, Any]] = {}
+        self._changed: dict[Table[Any, Any], None] = {}
+        self.is_binding = False
         self._commit_callbacks: list[Callable[[], None]] = []
         self.written_s: Final = max(map(_mtime_s, (path, path.with_name(f"{path.name}-wal"))))
         try:
@@ -265,8 +265,7 @@ class Store:
             )
         except sqlite3.Error as error:
             raise self._startup_error(str(error)) from error
-        table = self._tables[name] = Table(self, name, kind, is_binding=is_binding)
-        return table
+        return Table(self, name, kind, is_binding=is_binding)
 
     def has_table(self, name: str) -> bool:
         """Returns whether a table exists, without creating it."""
@@ -284,12 +283,12 @@ class Store:
     @property
     def is_changed(self) -> bool:
         """Whether any table has uncommitted changes."""
-        return any(table.is_changed for table in self._tables.values())
+        return bool(self._changed)
 
-    @property
-    def is_binding(self) -> bool:
-        """Whether a staged change must be committed before messages are sent."""
-        return any(table.is_binding and table.is_changed for table in self._tables.values())
+    def mark_changed(self, table: Table[Any, Any]) -> None:
+        """Includes a table in the next commit."""
+        self._changed[table] = None
+        self.is_binding |= table.is_binding
 
     def after_commit(self, callback: Callable[[], None]) -> None:
         """Registers a callback to run after every successful commit."""
@@ -304,8 +303,7 @@ class Store:
             NodeError: MX2007 if the disk is full or the database is locked, in which case the
                 changes stay staged; MX2008 on any other error.
         """
-        changed = [table for table in self._tables.values() if table.is_changed]
-        if not changed:
+        if not (changed := self._changed):
             return
         start_ns = time.monotonic_ns()
         execute = self._connection.execute
@@ -325,6 +323,7 @@ class Store:
             raise self._fatal_error(str(error)) from error
         for table in changed:
             table.clear_staged()
+        self._changed, self.is_binding = {}, False
         self._record_commit(time.monotonic_ns() - start_ns, rows)
         for callback in self._commit_callbacks:
             callback()
