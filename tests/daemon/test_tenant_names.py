@@ -8,6 +8,7 @@ import pytest
 
 import maxwell
 from maxwell.api.models import NewGrant, Submission
+from maxwell.cli.app import run_command_line
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, NodeError
 from support.program import await_true
@@ -142,3 +143,14 @@ def test_queued_job_does_not_resolve_to_a_tenant(operator, tenants):
     (listed,) = (process for process in operator.processes() if process.pid == job.info().pid)
     assert listed.name == listed.qualified_name
     batch.kill()
+
+
+def test_ps_names_a_job_for_its_holder_and_the_operator(operator, tenants, monkeypatch, capsys):
+    alice, bob = tenants
+    pid = sleeper(alice, "listed").info().pid
+    monkeypatch.setenv("MAXWELL_NODE", operator.address.socket)
+    for client, pids in ((operator, [pid]), (alice, [pid]), (bob, [])):
+        monkeypatch.setenv("MAXWELL_GRANT", client.address.grant)
+        code = run_command_line(["ps", "--json", "listed"])
+        listed = json.loads(capsys.readouterr().out or "[]")
+        assert ([process["pid"] for process in listed], bool(code)) == (pids, not pids)
