@@ -70,8 +70,18 @@ class Address(NamedTuple):
 
     @property
     def headers(self) -> dict[str, str]:
-        """The authentication headers for each request."""
+        """The authentication headers for each request.
+
+        Raises:
+            ConfigError: MX1000 if the token or grant cannot be sent in a header.
+        """
         credential = self.grant or self.token
+        if not (credential.isascii() and credential.isprintable()):
+            raise ConfigError(
+                f"invalid {'grant' if self.grant else 'token'}: it contains a line break or "
+                "another special character",
+                hint="pass only the token, on one line",
+            )
         return {"Authorization": f"Bearer {credential}"} if credential else {}
 
     @property
