@@ -116,20 +116,26 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 
 # Compiled after the native module, because both may have to invalidate the target directory.
 AGENT := python/maxwell/vm/bin/maxwell-vm-agent
-$(AGENT): $(CRATES_STAMP) tools/build_agent.py
+$(AGENT): $(CRATES_STAMP) tools/build_agent.py tools/rust_executable.py
 	$(invalidate_other_clone)
 	@$(PY) tools/build_agent.py
 
-.PHONY: venv native agent samples guests parts build fleet
+SUPERVISOR := python/maxwell/executor/bin/maxwell-supervisor
+$(SUPERVISOR): $(CRATES_STAMP) tools/build_supervisor.py tools/rust_executable.py
+	$(invalidate_other_clone)
+	@$(PY) tools/build_supervisor.py
+
+.PHONY: venv native supervisor agent samples guests parts build fleet
 venv: $(LINT_STAMP) ## Creates .venv with the pinned packages.
 native: $(NATIVE_STAMP) ## Compiles the Rust module into the source tree.
+supervisor: $(SUPERVISOR) ## Compiles the supervisor of commands into the source tree.
 agent: $(AGENT) ## Compiles the guest agent of VMs into the source tree.
 samples: $(VENV_STAMP) ## Compiles changed sample guests to WebAssembly.
 	@$(PY) guests/build.py --samples-only
 guests: $(VENV_STAMP) ## Compiles all guests, including those for tests and benchmarks.
 	@$(PY) guests/build.py
-parts: native agent samples
-build: ## Builds the native module, the VM guest agent and the sample guests.
+parts: native supervisor agent samples
+build: ## Builds the native module, the supervisor, the VM guest agent and the sample guests.
 	@$(MAKE) --no-print-directory --jobs 2 parts
 	@$(PY) -m compileall -q python/maxwell  # keeps start-up fast under PYTHONDONTWRITEBYTECODE
 fleet: $(GUEST_STAMP) build ## Downloads and builds the inputs of examples/fleet.toml.
@@ -363,10 +369,11 @@ dist: wheel ## Builds the wheel and the source archive into dist/.
 wheel: $(VENV_STAMP) samples agent ## Builds only the manylinux_2_28 wheel, for Python 3.11 and later.
 	$(invalidate_other_clone)
 	@rm -rf dist
+	@$(PY) tools/build_supervisor.py --static
 	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --release --locked --compatibility manylinux_2_28 --out dist \
 		-- -C linker='$(CURDIR)/tools/manylinux-cc'
 
 .PHONY: clean
 clean: ## Removes build output, except Cargo's shared target directory.
-	rm -rf $(VENV) build dist docs/_build .pytest_cache .hypothesis .ruff_cache .mypy_cache $(dir $(AGENT))
+	rm -rf $(VENV) build dist docs/_build .pytest_cache .hypothesis .ruff_cache .mypy_cache $(dir $(AGENT) $(SUPERVISOR))
 	find python -name '*.so' -delete

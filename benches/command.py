@@ -18,15 +18,15 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, cast
 
 from harness import emit, note, parse_options
-from maxwell.executor.cgroups import METERS, create_cgroup
+from maxwell.executor.cgroups import METERS
 from maxwell.executor.fork_client import ForkClient
-from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.memory_usage import sample_processes
-from maxwell.executor.process_tree import descendants
+from maxwell.executor.handle import NO_CEILING_NS, SupervisorHandle
+from maxwell.executor.process_tree import parent_pid
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -103,25 +103,32 @@ def supervision_mib(jobs: int, seconds: float) -> float:
         for count in range(jobs):
             supervisor = client.spawn("/", stdin.fileno())
             stack.callback(supervisor.close)
-            for descriptor in supervisor.outputs.values():
-                stack.callback(os.close, descriptor)
             supervisor.prepare(["sleep", "1000"], environ=os.environ, is_held=True)
             while len(commands) == count:
                 assert not supervisor.closed
                 commands |= {cast("int", r[1]) for r in supervisor.read() if r[0] == "ready"}
             supervisor.allow(1 << 60, 0)
         time.sleep(seconds)
-        return sample_processes(descendants(commands))[0] / jobs / (1 << 20)
+        supervisors = {parent_pid(pid) or 0 for pid in commands}
+        servers = {parent_pid(pid) or 0 for pid in supervisors}
+        return sum(map(pss_kib, supervisors | servers)) / jobs / 1_024
+
+
+def pss_kib(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0])
 
 
 def meter_available(meter: str) -> bool:
     """Returns whether the current user can use this metering backend."""
     if meter == METERS[-1]:
         return True
-    group = create_cgroup(16, meter)
-    if group is not None:
-        group.remove()
-    return group is not None
+    supervisor = SupervisorHandle()
+    supervisor.prepare(["true"], meter=meter)
+    supervisor.allow(NO_CEILING_NS, 0)
+    while not supervisor.closed:
+        supervisor.read()
+    supervisor.close()
+    return supervisor.cgroup is not None
 
 
 def main() -> None:

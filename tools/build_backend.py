@@ -1,4 +1,4 @@
-"""PEP 517 build backend that compiles the sample guests and the VM agent, then calls maturin.
+"""PEP 517 build backend that compiles the samples and the Rust executables, then calls maturin.
 
 Installs from a checkout, git URL or source distribution all use it, with the packages in
 `build-system.requires`. The `ziglang` C compiler is required only if a sample's source changed.
@@ -41,6 +41,7 @@ os.environ.setdefault("MATURIN_NO_MISSING_BUILD_BACKEND_WARNING", "1")
 REPOSITORY = Path(__file__).resolve().parents[1]
 GUESTS = REPOSITORY / "guests" / "build.py"
 AGENT = REPOSITORY / "tools" / "build_agent.py"
+SUPERVISOR = REPOSITORY / "tools" / "build_supervisor.py"
 COMPILER = "ziglang>=0.17.1,<0.18"
 
 
@@ -54,9 +55,9 @@ def get_requires_for_build_wheel(config_settings: Mapping[str, object] | None = 
 get_requires_for_build_editable = get_requires_for_build_wheel
 
 
-def build_guest_programs() -> None:
-    """Compiles any stale sample guests, and the VM agent."""
-    for arguments in ([GUESTS, "--samples-only"], [AGENT]):
+def build_programs() -> None:
+    """Compiles any stale sample guests, the supervisor and the VM agent."""
+    for arguments in ([GUESTS, "--samples-only"], [SUPERVISOR], [AGENT]):
         if status := subprocess.run([sys.executable, *arguments], check=False).returncode:
             sys.exit(status)
 
@@ -64,8 +65,8 @@ def build_guest_programs() -> None:
 def build_sdist(sdist_directory: str, config_settings: Mapping[str, object] | None = None) -> str:
     """Builds the source distribution, with the complete Cargo workspace.
 
-    Maturin removes the agent from the workspace's members, because the Python module does not
-    depend on it. Cargo could then neither build the agent nor accept `Cargo.lock`.
+    Maturin removes the executables from the workspace's members, because the Python module does not
+    depend on them. Cargo could then neither build them nor accept `Cargo.lock`.
     """
     name: str = maturin.build_sdist(sdist_directory, config_settings)
     path = Path(sdist_directory, name)
@@ -87,8 +88,8 @@ def build_wheel(
     config_settings: Mapping[str, object] | None = None,
     metadata_directory: str | None = None,
 ) -> str:
-    """Builds the wheel, with the samples and the agent in it."""
-    build_guest_programs()
+    """Builds the wheel, with the samples and the executables in it."""
+    build_programs()
     return maturin.build_wheel(wheel_directory, config_settings, metadata_directory)
 
 
@@ -97,6 +98,6 @@ def build_editable(
     config_settings: Mapping[str, object] | None = None,
     metadata_directory: str | None = None,
 ) -> str:
-    """Builds an editable wheel after updating the samples and the agent in the source tree."""
-    build_guest_programs()
+    """Builds an editable wheel after updating the source tree's samples and executables."""
+    build_programs()
     return maturin.build_editable(wheel_directory, config_settings, metadata_directory)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +34,10 @@ def test_doctor_runs_workloads_and_leaves_nothing(tmp_path: Path) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "broken", "working"),
-    [("executor/supervisor.py", "command", "cell"), ("engine/cells/main.py", "cell", "command")],
+    [
+        ("executor/bin/maxwell-supervisor", "command", "cell"),
+        ("engine/cells/main.py", "cell", "command"),
+    ],
 )
 def test_doctor_fails_on_a_broken_installation(
     tmp_path: Path, file: str, broken: str, working: str
@@ -46,7 +50,10 @@ def test_doctor_fails_on_a_broken_installation(
     future = "from __future__ import annotations\n"
     fault = 'import sys\nif "run" not in sys.argv[1:2] and "doctor" not in sys.argv:\n'
     fault += '    raise OSError("no such system call")\n'
-    path.write_text(path.read_text().replace(future, future + fault))
+    if path.suffix == ".py":
+        path.write_text(path.read_text().replace(future, future + fault))
+    else:
+        path.write_text(f"#!{sys.executable}\n{fault}")
     code, checks = doctor(tmp_path, {"PYTHONPATH": str(package)})
     assert (code, checks[broken]["status"], checks[working]["status"]) == (125, "failed", "ok")
     assert "OSError: no such system call" in checks[broken]["detail"]

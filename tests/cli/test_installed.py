@@ -53,6 +53,7 @@ PACKAGED_FILES = (
 """Data files that the package must include: stubs, the manual, C headers, examples, the kernel
 scheduler and the node image's files."""
 AGENT = "maxwell/vm/bin/maxwell-vm-agent"
+SUPERVISOR = "maxwell/executor/bin/maxwell-supervisor"
 IS_X86_64 = platform.machine() == "x86_64"
 PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
 ALL_EXTRAS = f"[{','.join(PROJECT['optional-dependencies'])}]"
@@ -173,6 +174,7 @@ def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
     assert (AGENT in names) == IS_X86_64
+    assert SUPERVISOR in names
     unwanted = {name for name in names if "test_" in name or name.endswith((".rs", ".c"))}
     assert unwanted == {"maxwell/engine/kernel/bpf/scheduler.bpf.c"}  # The object's GPL source.
 
@@ -212,7 +214,9 @@ def test_sdist_has_all_sources_and_no_build_output(tmp_path: Path) -> None:
     (source,) = (tmp_path / "unpacked").iterdir()
     subprocess.run([sys.executable, source / "tools/build_agent.py"], check=True)
     assert (source / "python" / AGENT).exists() == IS_X86_64
-    assert f"python/{AGENT}" not in names
+    subprocess.run([sys.executable, source / "tools/build_supervisor.py"], check=True)
+    assert (source / "python" / SUPERVISOR).exists()
+    assert not {f"python/{AGENT}", f"python/{SUPERVISOR}"} & names
     needed = {f"python/{name}" for name in PACKAGED_FILES}
     needed |= {"tools/build_backend.py", "guests/build.py", "guests/hello.c", "Cargo.lock"}
     needed.add("tools/build_bpf.py")

@@ -12,9 +12,8 @@ from conformance import also_in_vm, only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
-from executor.meters import MEMORY_METERS
+from executor.meters import MEMORY_METERS, cgroups_of
 from executor.sandbox import skip_without_sandbox
-from maxwell.executor.cgroups import own_cgroups
 from support.program import await_true
 from support.provider import KEYS
 
@@ -110,9 +109,9 @@ def test_confined_job_has_a_default_cgroup_memory_limit(mode, tmp_path):
         result = pool.submit(mode.run, job)
         await_true("the job is running", find_workload)
         process = find_workload()
-        groups = own_cgroups(cgroup=(process / "cgroup").read_text())
+        groups = cgroups_of(process.name)
         key, name = ("memory", "limit_in_bytes") if "memory" in groups else ("", "max")
-        limit = Path(groups[key].directory, f"memory.{name}").read_text()
+        limit = Path(groups[key], f"memory.{name}").read_text()
         (process / "cwd/resume").touch()
     result.result().verify("finished")
     assert int(limit) == 4 << 30

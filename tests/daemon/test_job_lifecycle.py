@@ -206,7 +206,7 @@ def test_stopped_supervisor_does_not_block_daemon(node: SyncNode) -> None:
     process = node.submit(["sleep", "60"], funds="5 J")
     await_true("the process starts", lambda: process.info().state in ("blocked", "running"))
     supervisors = [
-        pid for pid in descendants(engine_of(node)) if b"fork_server" in read_cmdline(pid)
+        pid for pid in descendants(engine_of(node)) if b"fork-server" in read_cmdline(pid)
     ]
     assert supervisors
     for supervisor in supervisors:

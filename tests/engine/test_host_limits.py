@@ -13,6 +13,7 @@ from maxwell.config.schema import DirConfig
 from maxwell.engine.core import host_usage
 from maxwell.engine.subsystems import host_limits
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
+from maxwell.executor.handle import channel_pair
 from maxwell.executor.supervisor_protocol import send
 from support.exit_causes import KILLED
 
@@ -39,11 +40,10 @@ def refuse(request, monkeypatch):
     def spawn(*_, **__):
         if request.param == errno.EMFILE:
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-        requests, reports, stdout, stderr = (os.pipe() for _ in range(4))
-        send(reports[1], "failed", errno.EAGAIN)
-        for descriptor in (requests[0], reports[1], stdout[1], stderr[1]):
-            os.close(descriptor)
-        return ForkedSupervisor(requests[1], reports[0], stdout[0], stderr[0])
+        own, remote = channel_pair()
+        send(remote, "failed", errno.EAGAIN)
+        os.close(remote)
+        return ForkedSupervisor(own)
 
     return lambda: monkeypatch.setattr(ForkClient, "spawn", spawn)
 

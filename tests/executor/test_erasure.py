@@ -1,18 +1,12 @@
 """Commands are measured, and optionally taxed, on the memory that they release."""
 
-import resource
-import subprocess
 import sys
 
 import pytest
 
 import maxwell
 from maxwell.engine.direct.usage_counters import CommandSlot
-from maxwell.executor import erasure
-from maxwell.executor.cgroup_memory import MemoryController
-from maxwell.executor.erasure import HUGE_PAGE_BYTES, ErasureMeter, HugePageEstimate
 from maxwell.executor.handle import Erasure
-from maxwell.executor.memory_usage import PAGE_BYTES, sample_processes
 
 MIB = 1 << 20
 PRELUDE = """
@@ -90,43 +84,3 @@ def test_tax_shortfall_is_paid_from_later_funds():
     assert (slot.pay_tax(1_000), slot.purse) == (4_192, 1_000)
     slot.fund(10_000)
     assert (slot.pay_tax(1_000), slot.tax) == (0, 8_192)
-
-
-def test_cgroup_v2_counts_huge_pages_and_excludes_remaining_tmpfs_files(tmp_path):
-    meter, memory = ErasureMeter(), MemoryController(str(tmp_path))
-    stat = "anon {}\nshmem {}\npgfault {}\npgmajfault 7\nthp_fault_alloc 10\n"
-    (tmp_path / "memory.stat").write_text(stat.format(MIB, 0, 1_017))
-    meter.update(memory.sample())
-    allocated_bytes = 10 * HUGE_PAGE_BYTES + 1_000 * PAGE_BYTES
-    assert (meter.freed_bytes, meter.held_bytes) == (allocated_bytes - MIB, MIB)
-    (tmp_path / "memory.stat").write_text(stat.format(0, 100 * PAGE_BYTES, 1_117))
-    meter.finish(memory)
-    assert (meter.freed_bytes, meter.held_bytes) == (allocated_bytes - MIB, MIB)
-
-
-def test_short_job_is_measured_without_reading_its_cgroup(tmp_path):
-    (tmp_path / "memory.stat").write_text("anon 0\npgfault 999999\n")
-    meter = ErasureMeter()
-    meter.exclude_setup(300)
-    meter.add_reaped(resource.struct_rusage((0, 0, 0, 0, 0, 0, 350, *[0] * 9)))
-    meter.finish(MemoryController(str(tmp_path)))
-    assert (meter.freed_bytes, meter.held_bytes) == (0, 50 * PAGE_BYTES)
-
-
-@pytest.mark.parametrize(("own_pages", "expected"), [(0, 0), (2, 25), (8, 100)])
-def test_huge_page_faults_are_attributed_by_share(own_pages, expected, monkeypatch):
-    host = iter([(0, 0), (100, 8)])
-    monkeypatch.setattr(erasure, "host_huge_pages", lambda: next(host))
-    estimate = HugePageEstimate()
-    estimate.update(500, 0)
-    assert estimate.update(500, own_pages * HUGE_PAGE_BYTES) == expected
-
-
-def test_pages_shared_with_an_unsampled_child_are_held():
-    """A child that forks or exits during a sample halves its parent's PSS without being read."""
-    code = "memory = block(64)\nif os.fork(): print(flush=True)\nos.read(0, 1)\nos._exit(0)"
-    argv = [sys.executable, "-IS", "-c", PRELUDE + code]
-    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
-        parent.stdout.readline()
-        _, sample = sample_processes([parent.pid])
-    assert sample.held_bytes >= 64 * MIB

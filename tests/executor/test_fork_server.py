@@ -1,5 +1,6 @@
 """Forked supervisors isolate jobs from each other and leave no orphans."""
 
+import errno
 import os
 import signal
 import subprocess
@@ -11,6 +12,7 @@ import pytest
 
 from executor.meters import AVAILABLE_METERS
 from maxwell.executor.fork_client import ForkClient
+from maxwell.executor.handle import NO_CEILING_NS
 from maxwell.executor.process_tree import stat_fields
 from support.program import await_true, environment, is_running
 
@@ -21,12 +23,35 @@ from maxwell.executor.fork_client import ForkClient
 client = ForkClient()
 job = client.spawn("/", 0)
 job.prepare(["sh", "-c", {DAEMONISE!r}], is_held=True)
-while not any(report[0] == "ready" for report in job.read()):
-    pass
 job.allow(1 << 62, 0)
-os.write(1, os.read(job.outputs[1], 100))
+while not (output := [report[2] for report in job.read() if report[0] == "output"]):
+    pass
+os.write(1, output[0])
 time.sleep(100)
 """
+
+
+class Output:
+    """A job's standard output."""
+
+    def __init__(self, job):
+        self._job = job
+
+    def readline(self):
+        text = b""
+        while b"\n" not in text:
+            assert not self._job.closed
+            text += self._next()
+        return text.decode()
+
+    def read(self):
+        chunks = []
+        while not self._job.closed:
+            chunks.append(self._next())
+        return b"".join(chunks).decode()
+
+    def _next(self):
+        return b"".join(report[2] for report in self._job.read() if report[:2] == ("output", 1))
 
 
 @pytest.fixture(params=AVAILABLE_METERS)
@@ -44,13 +69,12 @@ def start():
 
         def start(script, cwd="/", umask=None, **variables):
             job = client.spawn(cwd, stdin.fileno())
-            stack.callback(os.close, job.outputs[2])
             stack.callback(job.close)
             job.prepare(["sh", "-c", script], environ=variables, umask=umask, is_held=True)
             while not any(report[0] == "ready" for report in job.read()):
                 assert not job.closed
-            job.allow(1 << 62, 0)
-            return job, stack.enter_context(os.fdopen(job.outputs[1]))
+            job.allow(NO_CEILING_NS, 0)
+            return job, Output(job)
 
         yield start
 
@@ -69,6 +93,30 @@ def test_jobs_share_no_state(start, tmp_path, monkeypatch):
     assert start(script)[1].read() == before
     assert "fake-secret" not in before
     assert start("ls /proc/$$/fd; true")[1].read().split() == ["0", "1", "2"]
+
+
+def test_large_settings_and_output_span_many_packets(start):
+    variables = {f"V{index}": str(index) * 100_000 for index in range(4)}
+    _, output = start('printf %s "$V0" "$V1" "$V2" "$V3"', **variables)
+    assert output.read() == "".join(variables.values())
+
+
+def test_job_is_killed_while_nobody_reads_its_output(start):
+    job, output = start("echo $$; exec yes")
+    pid = int(output.readline().split()[0])
+    await_true("the job is blocked", lambda: stat_fields(pid)[0] == b"S")
+    job.kill()
+    await_true("the job has exited", lambda: not is_running(pid))
+
+
+def test_argument_with_a_null_byte_is_rejected():
+    client = ForkClient()
+    with ExitStack() as stack, open(os.devnull) as stdin:
+        stack.callback(client.close)
+        job = client.spawn("/", stdin.fileno())
+        stack.callback(job.close)
+        job.prepare(["echo", "a\0b"], is_held=True)
+        assert job.read() == [("failed", errno.EINVAL)]
 
 
 def test_supervisor_crash_kills_only_its_job(meter, start):
@@ -121,4 +169,4 @@ def test_finished_and_rejected_jobs_leak_no_descriptors(start):
     assert count("self") <= own_before
     for _ in range(10):
         start("true")[0].close()
-    await_true("the server has closed the pipes", lambda: count(server) <= server_before)
+    await_true("the server has closed the sockets", lambda: count(server) <= server_before)

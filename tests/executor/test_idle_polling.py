@@ -1,33 +1,76 @@
-"""The supervisor polls an idle command less often.
-
-The test bounds the number of reports, which a slow machine can only reduce.
-"""
+"""The supervisor of an idle job sleeps until the job runs again."""
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
-from executor.meters import AVAILABLE_METERS
+import maxwell
+from executor.meters import MEMORY_METERS
 from maxwell.executor.handle import SupervisorHandle
+from maxwell.executor.process_tree import parent_pid
 from maxwell.util.fdio import wait_readable
-from support.program import HANG_S
+from support.program import HANG_S, await_true, children_of
 
 UNLIMITED_NS = 1 << 62
-SLEEP_S = 3
+MIB = 1 << 20
+GROWS_ON_INPUT = "import os; os.read(0, 1); data = b'x' * (64 << 20); os.read(0, 1)"
 
 
-@pytest.mark.parametrize("meter", [meter for meter in AVAILABLE_METERS if meter != "process-group"])
-def test_polling_backs_off_for_idle_command(meter: str) -> None:
-    supervisor = SupervisorHandle()
-    supervisor.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
-    count = 0
-    while not supervisor.closed:
-        for report in supervisor.read():
-            count += report[0] == "used"
-            if report[0] == "ready":
-                supervisor.allow(UNLIMITED_NS, 0)
-    supervisor.close()
-    assert count <= 4 * SLEEP_S
+def sleeps(pid: int) -> bool:
+    """Returns whether a process is blocked in a `poll` without a timeout."""
+    _, *arguments = Path(f"/proc/{pid}/syscall").read_text().split()
+    timeout = arguments[2:3]
+    # Some architectures have only `ppoll`, whose timeout is a pointer.
+    return timeout in (["0xffffffff"], ["0xffffffffffffffff"]) or (
+        os.uname().machine != "x86_64" and timeout == ["0x0"]
+    )
+
+
+@pytest.mark.parametrize("meter", MEMORY_METERS)
+def test_supervisor_of_an_idle_job_sleeps_until_it_is_woken(meter: str) -> None:
+    supervisor = SupervisorHandle(streams=(subprocess.PIPE, None, None))
+    with supervisor.process.stdin as stdin:
+        try:
+            supervisor.prepare(
+                [sys.executable, "-S", "-c", GROWS_ON_INPUT], meter=meter, is_held=True
+            )
+            supervisor.allow(UNLIMITED_NS, 0)
+            while not supervisor.is_asleep:
+                assert not supervisor.closed
+                supervisor.read()
+            (pid,) = children_of(supervisor.process.pid)
+            await_true("the supervisor has no timer", lambda: sleeps(pid))
+            os.write(stdin.fileno(), b"+")
+            while not any(r[0] == "used" and r[2] >= 64 * MIB for r in read_awake(supervisor)):
+                assert not supervisor.closed
+        finally:
+            supervisor.close()
+
+
+def read_awake(supervisor: SupervisorHandle) -> list[tuple[object, ...]]:
+    if supervisor.is_asleep:
+        supervisor.wake()
+    return supervisor.read()
+
+
+@pytest.mark.native
+@pytest.mark.skipif(not MEMORY_METERS, reason="the supervisor must enforce limits itself")
+def test_node_bills_memory_that_a_job_allocates_after_a_sleep(tmp_path: Path) -> None:
+    fifo, record = tmp_path / "fifo", tmp_path / "pid"
+    os.mkfifo(fifo)
+    script = f'echo $$ > {record}; exec "$0" -S -c "$1" <> {fifo}'
+    with maxwell.local_node(budget="1 kJ", cells=1) as node:
+        job = node.submit(["sh", "-c", script, sys.executable, GROWS_ON_INPUT], funds="100 J")
+        await_true("the job has started", lambda: record.exists() and record.read_text())
+        await_true("its supervisor sleeps", lambda: sleeps(parent_pid(int(record.read_text()))))
+        fifo.write_text("+")
+        await_true("the memory is billed", lambda: job.info().memory_bytes >= 64 * MIB)
+        job.kill()
 
 
 def test_scheduled_command_is_reported_without_replies() -> None:

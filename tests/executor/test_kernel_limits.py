@@ -82,8 +82,5 @@ def test_memfd_is_billed(meter):
 
 @pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_memory_is_billed_on_an_overloaded_host(meter, monkeypatch):
-    *options, boot, root = handle.interpreter_argv("supervisor")
-    overload = "import maxwell.executor.memory_usage as m; m.RUNNABLE_PER_CORE_MAX = -1; main()"
-    argv = [*options, boot.replace("main()", overload), root]
-    monkeypatch.setattr(handle, "interpreter_argv", lambda _: argv)
+    monkeypatch.setattr(handle, "RUNNABLE_PER_CORE_MAX", 0)
     assert reports_100_mib('data = b"x" * (101 << 20)', meter)

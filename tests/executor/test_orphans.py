@@ -6,21 +6,18 @@ The workload records its PIDs, including new sessions, an orphan and a child ign
 from __future__ import annotations
 
 import os
+import shutil
 import signal
+import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from executor.meters import AVAILABLE_METERS
-from executor.users import as_nobody
-from maxwell.executor.kill import kill_all
-from maxwell.executor.process_tree import ProcessTree
+from executor.users import NOBODY
+from maxwell.executor import handle
 from support.program import CODE, await_true, children_of, is_running, started
-
-if TYPE_CHECKING:
-    import subprocess
 
 PROCESS_TREE = """
 import os, signal, sys, time
@@ -141,16 +138,20 @@ def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
         await_true("the tree has exited", lambda: not any(map(is_running, recorded_pids(tmp_path))))
 
 
-def test_other_users_process_is_reported() -> None:
-    if os.geteuid() != 0:
+def test_other_users_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The supervisor lacks `CAP_KILL`, so it cannot signal a command that changes its user."""
+    if os.geteuid() != 0 or not shutil.which("setpriv"):
         pytest.skip("only root can start a process of another user")
-
-    def start() -> None:
-        read, write = os.pipe()
-        if os.fork() == 0:
-            os.close(write)
-            os.read(read, 1)  # Block until the parent exits.
-            os._exit(0)
-        os.close(read)
-
-    assert as_nobody(lambda: kill_all(ProcessTree()), before=start) == 1
+    popen, without_kill = subprocess.Popen, ["setpriv", "--bounding-set", "-kill"]
+    monkeypatch.setattr(
+        subprocess, "Popen", lambda argv, **rest: popen(without_kill + argv, **rest)
+    )
+    supervisor = handle.SupervisorHandle(streams=(subprocess.PIPE, subprocess.PIPE, None))
+    command = ["setpriv", "--reuid", str(NOBODY), "sh", "-c", "echo; read line"]
+    supervisor.prepare(command, meter="process-group")
+    supervisor.allow(handle.NO_CEILING_NS, 0)
+    reports = []
+    with supervisor.process:
+        supervisor.process.stdout.readline()
+        supervisor.close(on_report=reports.append)
+    assert ("survivors", 1) in reports

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 import tempfile
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
+from executor.meters import cgroups_of
 from executor.users import NOBODY, as_nobody
-from maxwell.executor.cgroups import create_cgroup, own_cgroups
+from maxwell.executor.handle import NO_CEILING_NS, SupervisorHandle
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -30,10 +30,10 @@ mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
 @pytest.fixture
 def session() -> Generator[Path]:
     """A root-owned session cgroup inside a user-writable parent."""
-    hierarchy = own_cgroups().get("")
-    if os.geteuid() != 0 or hierarchy is None or not os.access(hierarchy.directory, os.W_OK):
+    hierarchy = cgroups_of().get("")
+    if os.geteuid() != 0 or hierarchy is None or not os.access(hierarchy, os.W_OK):
         pytest.skip("only root can put a process into a session")
-    parent = Path(hierarchy.directory, f"test-{os.getpid()}")
+    parent = Path(hierarchy, f"test-{os.getpid()}")
     (parent / "session").mkdir(parents=True)
     for path in (parent, parent / "cgroup.procs"):
         os.chown(path, NOBODY, NOBODY)
@@ -61,21 +61,19 @@ def install_fake_busctl(directory: Path, session: Path, refusal: str = "") -> No
 
 
 def meter_child() -> object:
-    """Meters a child in a temporary cgroup; returns None if no cgroup can be created."""
-    group = create_cgroup(100, "cgroup-v2")
-    if group is None:
+    """Meters a command in a temporary cgroup; returns None if no cgroup can be created."""
+    supervisor, label = SupervisorHandle(cwd="/"), None
+    supervisor.prepare(["/bin/true"], meter="cgroup-v2")
+    while not supervisor.closed:
+        for report in supervisor.read():
+            if report[0] == "ready":
+                label = report[2]
+                supervisor.allow(NO_CEILING_NS, 0)
+    supervisor.close()
+    if supervisor.cgroup is None:
+        assert label == "process group"
         return None
-    child = os.fork()
-    if child == 0:
-        group.enter()
-        sum(range(1_000_000))
-        os._exit(0)
-    os.waitpid(child, 0)
-    cpu_ns, pids = group.cpu_ns(), group.pids()
-    group.remove()
-    with suppress(OSError):
-        Path(own_cgroups()[""].directory).rmdir()
-    return [group.label, cpu_ns > 0, pids]
+    return [label, supervisor.cpu_ns > 0, supervisor.cgroup.pids()]
 
 
 def test_root_owned_session_gets_systemd_scope(directory: Path, session: Path) -> None:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
+import tempfile
 import traceback
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
+
+from maxwell.executor import fork_client, handle
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,6 +31,19 @@ def as_nobody(
         group: a cgroup to join first.
         before: called before privileges are dropped.
     """
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o755)  # The checkout may be private.
+        supervisor = shutil.copy(handle.SUPERVISOR_PATH, directory)
+        with (
+            patch.object(handle, "SUPERVISOR_PATH", supervisor),
+            patch.object(fork_client, "SUPERVISOR_PATH", supervisor),
+        ):
+            return _run_in_child(work, group, before)
+
+
+def _run_in_child(
+    work: Callable[[], object], group: Path | None, before: Callable[[], object] | None
+) -> Any:
     read, write = os.pipe()
     child = os.fork()
     if child == 0:

@@ -1,4 +1,4 @@
-"""Checks that the native module, the VM agent and the Rust tests share compiled dependencies."""
+"""Checks that the native module, the executables and the Rust tests share compiled dependencies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def compiled_crates(*selection: str) -> set[str]:
 
 
 @pytest.mark.native
-@pytest.mark.parametrize("package", ["maxwell-python", "maxwell-vm-agent"])
+@pytest.mark.parametrize("package", ["maxwell-python", "maxwell-supervisor", "maxwell-vm-agent"])
 def test_tests_enable_no_further_features(package: str) -> None:
     """If this fails, add the tests' features of the listed crates to the package's manifest."""
     built = compiled_crates("--package", package, "--edges", "normal,build")

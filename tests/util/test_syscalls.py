@@ -47,11 +47,11 @@ def test_memfd_is_closed_on_exec_and_failures_have_an_errno():
         memfd_create("x" * 250)
 
 
-def test_supervisor_gets_a_pidfd_and_a_memfd_from_a_python_without_them():
+def test_helpers_get_a_pidfd_and_a_memfd_from_a_python_without_them():
     code = """
 from maxwell.executor.confine.signal_proxy import memory_file
-from maxwell.executor.watchdog import open_pidfd
-for descriptor in (open_pidfd(os.getpid()), memory_file(b"")):
+from maxwell.util.syscalls import pidfd_open
+for descriptor in (pidfd_open(os.getpid()), memory_file(b"")):
     print(os.readlink(f"/proc/self/fd/{descriptor}"))
 """
     pidfd, memfd = output_of(LIKE_CONDA + code)
@@ -60,14 +60,14 @@ for descriptor in (open_pidfd(os.getpid()), memory_file(b"")):
 
 
 @pytest.mark.parametrize("kernel", ["", OLD_KERNEL], ids=["close_range", "no close_range"])
-def test_supervisor_closes_the_open_descriptors_and_not_a_range_up_to_the_limit(kernel):
+def test_signal_proxy_closes_the_open_descriptors_and_not_a_range_up_to_the_limit(kernel):
     code = """
 import os, resource
-from maxwell.executor.watchdog import close_descriptors_except
+from maxwell.util.syscalls import close_all_except
 for descriptor in (10, 11, 200):
     os.dup2(1, descriptor)
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
-close_descriptors_except({11})
+close_all_except({0, 1, 2, 11})
 print(*(n for n in range(256) if os.path.exists(f"/proc/self/fd/{n}")))
 """
     assert output_of(kernel + code) == ["0 1 2 11"]

@@ -11,7 +11,6 @@ import pytest
 from maxwell.config import ProcessConfig
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.memory_usage import resident_bytes
 from maxwell.vm import templates
 from maxwell.vm.channel import AgentChannel
 from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
@@ -90,7 +89,8 @@ def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):
         assert vm.echo(b"a") == b"1 a"
         size_bytes = vm.suspend(checkpoint)
         assert children_of(vm.pid) == []
-        assert resident_bytes(vm.pid) < 4 << 20 < size_bytes
+        resident_pages = int(Path(f"/proc/{vm.pid}/statm").read_text().split()[1])
+        assert resident_pages * os.sysconf("SC_PAGESIZE") < 4 << 20 < size_bytes
         # Only a request to resume may wake it: the checkpoint may be on its way to another node.
         assert vm.suspend(tmp_path / "other") == size_bytes
         vm.supervisor.send_to_runner("resume")

@@ -1,4 +1,5 @@
 """Supervises and sandboxes Linux process trees. This package does no accounting.
 
-The supervisor imports it under `python -I -S`, so this file must import nothing.
+The supervisor itself is a Rust program, `crates/supervisor`. The sandbox's signal proxy imports
+this package under `python -I -S`, so this file must import nothing.
 """

@@ -1,4 +1,4 @@
-"""Starts supervisors through the fork server (`maxwell.executor.fork_server`)."""
+"""Starts supervisors through the fork server (`crates/supervisor/src/fork_server.rs`)."""
 
 from __future__ import annotations
 
@@ -8,23 +8,18 @@ import resource
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
-from termios import tcsetwinsize
-from tty import setraw
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.handle import SupervisorChannel, chosen_meter, interpreter_argv
-from maxwell.executor.watchdog import cpu_ns_of
+from maxwell.executor.handle import SUPERVISOR_PATH, SupervisorChannel, channel_pair, chosen_meter
 from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Collection, Sequence
 
 TIMEOUT_S: Final = 30.0
 """How long to wait for the fork server to accept a request or to exit."""
 _SEND_BUFFER_BYTES: Final = 16 << 10
 """Limits the queue to about 40 requests; queued descriptors count against the open-file limit."""
-_TTY_SIZE: Final = (50, 250)
-"""Rows and columns. Progress bars truncate their text to fit, and print nothing at size zero."""
 _VARIABLES: Final = (
     "DBUS_SESSION_BUS_ADDRESS",
     "LANG",
@@ -38,15 +33,7 @@ _VARIABLES: Final = (
 
 
 class ForkedSupervisor(SupervisorChannel):
-    """A supervisor that the fork server started.
-
-    Attributes:
-        outputs: the pipes for the command's stdout (1) and stderr (2). The caller closes them.
-    """
-
-    def __init__(self, requests: int, reports: int, stdout: int, stderr: int) -> None:
-        super().__init__(requests, reports)
-        self.outputs: Final = {1: stdout, 2: stderr}
+    """A supervisor that the fork server started. It reports the command's output."""
 
     @property
     def closed(self) -> bool:
@@ -71,10 +58,8 @@ class ForkClient:
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
-    def spawn(self, cwd: str, stdin: int, *, tty: bool = False) -> ForkedSupervisor:
+    def spawn(self, cwd: str, stdin: int) -> ForkedSupervisor:
         """Requests a supervisor without waiting for it to start.
-
-        With `tty`, the command's stdout is a pseudo-terminal, but not its controlling terminal.
 
         Raises:
             OSError: the fork server is unavailable, or `cwd` is not a directory.
@@ -82,20 +67,17 @@ class ForkClient:
         with ExitStack() as sent, ExitStack() as kept:
             directory = os.open(cwd, os.O_PATH | os.O_DIRECTORY)
             sent.callback(os.close, directory)
-            requests = _pipe(sent, kept)
-            reports, stderr = (_pipe(kept, sent) for _ in range(2))
-            stdout = _pipe(kept, sent, os.openpty if tty else os.pipe)
-            if tty:
-                setraw(stdout[1])  # Output must pass through unchanged.
-                tcsetwinsize(stdout[1], _TTY_SIZE)
-            descriptors = (reports[1], requests[0], directory, stdin, stdout[1], stderr[1])
+            own, remote = channel_pair()
+            kept.callback(os.close, own)
+            sent.callback(os.close, remote)
+            descriptors = (remote, directory, stdin)
             try:
                 self._send(descriptors)
             except ConnectionError:
                 self.close()
                 self._send(descriptors)
             kept.pop_all()
-        return ForkedSupervisor(requests[1], reports[0], stdout[0], stderr[0])
+        return ForkedSupervisor(own)
 
     def _send(self, descriptors: Sequence[int]) -> None:
         if self._server is None:
@@ -114,14 +96,13 @@ class ForkClient:
             control.settimeout(TIMEOUT_S)
             process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
                 [
-                    *interpreter_argv("fork_server"),
-                    *(self._usage_prefix, str(remote.fileno()), chosen_meter()),
+                    *(SUPERVISOR_PATH, "fork-server", str(remote.fileno())),
+                    *(chosen_meter(), self._usage_prefix),
                 ],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                # Otherwise every forked child repeats the dynamic linker's symbol lookups.
-                env=environ | {"LD_BIND_NOW": "1"},
+                env=environ,
                 cwd="/",
                 pass_fds=[remote.fileno()],
                 process_group=0,
@@ -136,17 +117,11 @@ class ForkClient:
         (process, control), self._server = self._server, None
         with control, suppress(OSError):
             control.shutdown(socket.SHUT_RDWR)  # A forked child may hold a copy of the socket.
-        before_ns = cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN))
+        before_ns = _children_cpu_ns()
         wait_or_kill(process, TIMEOUT_S)
-        self.reaped_ns += cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN)) - before_ns
+        self.reaped_ns += _children_cpu_ns() - before_ns
 
 
-def _pipe(
-    reader_owner: ExitStack,
-    writer_owner: ExitStack,
-    create: Callable[[], tuple[int, int]] = os.pipe,
-) -> tuple[int, int]:
-    reader, writer = create()
-    reader_owner.callback(os.close, reader)
-    writer_owner.callback(os.close, writer)
-    return reader, writer
+def _children_cpu_ns() -> int:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return int((usage.ru_utime + usage.ru_stime) * 1e9)

@@ -1,7 +1,9 @@
-"""Starts a command's supervisor process and communicates with it over pipes."""
+"""Starts a command's supervisor process and communicates with it over a socket."""
 
 from __future__ import annotations
 
+import _socket as socket  # The public module is slow to import.
+import marshal
 import os
 import select
 import signal
@@ -13,14 +15,13 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.executor.cgroups import METERS, Cgroup
-from maxwell.executor.kill import kill_all
+from maxwell.executor.cgroups import KILL_TIMEOUT_S, METERS, Cgroup
 from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
-from maxwell.executor.supervisor_protocol import MessageReader, send
+from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, encode, send
 from maxwell.util.descriptor_limit import INHERITED_DESCRIPTOR_LIMIT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from maxwell.executor.supervisor_protocol import Message
 
@@ -28,6 +29,17 @@ Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO
 """Standard input, output and error, as `subprocess.Popen` takes them."""
 PROCESSES_MAX: Final = 4_096
 """Maximum concurrent processes per command, to contain fork bombs."""
+NO_CEILING_NS: Final = 1 << 62
+"""An unlimited CPU allowance."""
+RUNNABLE_PER_CORE_MAX: Final = 8
+"""Runnable processes per core above which a supervisor only estimates memory use."""
+_DIRECTORY: Final = Path(__file__).resolve().parent
+SUPERVISOR_PATH: Final = str(_DIRECTORY / "bin" / "maxwell-supervisor")
+"""The executable that `tools/build_supervisor.py` compiles."""
+_SIGNAL_PROXY: Final = (
+    "import sys; sys.path.insert(0, sys.argv[1]); "
+    "from maxwell.executor.confine.signal_proxy import main; main()"
+)
 
 
 class Erasure(NamedTuple):
@@ -38,11 +50,17 @@ class Erasure(NamedTuple):
 
 
 class SupervisorChannel:
-    """Controls a command's supervisor through its request and report pipes."""
+    """Controls a command's supervisor through a socket from `channel_pair`, which it owns.
 
-    def __init__(self, requests: int, reports: int) -> None:
-        self._requests = requests
-        self._reports = MessageReader(reports)
+    Attributes:
+        is_asleep: whether the supervisor of an idle job has stopped sampling; see `wake`.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._reports = MessageReader(descriptor)
+        self._is_closing = False
+        self.is_asleep = False
         self.cpu_ns = 0
         self.own_cpu_ns = 0
         self.erasure = Erasure()
@@ -64,6 +82,7 @@ class SupervisorChannel:
         umask: int | None = None,
         erasure_tax: bool = False,
         runner_spec: bytes | None = None,
+        tty: bool = False,
     ) -> None:
         """Prepares the command, which starts on the first call to `allow`.
 
@@ -80,31 +99,42 @@ class SupervisorChannel:
             umask: the file mode creation mask; inherited by default.
             erasure_tax: whether the command is taxed on the memory that it releases.
             runner_spec: the input of a VM's runner, if `argv` starts one.
+            tty: whether the stdout of a forked supervisor's command is a pseudo-terminal.
         """
-        request = {
-            "argv": list(argv),
-            "environ": None if environ is None else dict(environ),
+        program, spec = ("command", b"") if runner_spec is None else ("runner", runner_spec)
+        if argv[0] == CONFINED:
+            # The proxy runs outside the sandbox, so the command's variables must not affect it.
+            variables = dict(os.environ if environ is None else environ)
+            program, spec = "signal_proxy", marshal.dumps((list(argv[1:]), variables))
+            argv = (sys.executable, "-I", "-S", "-c", _SIGNAL_PROXY, str(_DIRECTORY.parents[1]))
+            environ = None
+        settings = {
+            "program": program,
+            "argv": _c_strings(argv),
+            "environ": None if environ is None else _c_strings([*map("=".join, environ.items())]),
+            "spec": spec,
             # Only a standalone command receives terminal signals.
-            "group": 0 if is_held else os.getpgrp(),
-            "cores": list(cpus) or _choose_cores(cores),
-            "is_held": is_held,
+            "process_group": 0 if is_held else os.getpgrp(),
+            "cpus": list(cpus) or _choose_cores(cores),
+            "is_scheduled": is_held,
             "memory_max": memory_max,
             "processes_max": processes_max,
             "files_max": INHERITED_DESCRIPTOR_LIMIT,
+            "runnable_per_core_max": RUNNABLE_PER_CORE_MAX,
             "meter": meter,
             "umask": umask,
             "erasure_tax": erasure_tax,
-            "runner_spec": runner_spec,
+            "tty": tty,
         }
-        self._send(request)
+        self._send("prepare", settings)
 
     def fileno(self) -> int:
-        """Returns the report pipe's descriptor, for `select`."""
-        return self._reports.fileno()
+        """Returns the socket's descriptor, for `select`."""
+        return self._descriptor
 
     @property
     def closed(self) -> bool:
-        """Whether the supervisor has closed the report pipe."""
+        """Whether the supervisor has closed the socket."""
         return self._reports.closed
 
     @property
@@ -117,9 +147,11 @@ class SupervisorChannel:
         reports: list[Message] = []
         for report in self._reports.read():
             match report:
-                case ("group", int(version), str(account), *others):
-                    controllers = cast("list[str | None]", others)
-                    self._group = Cgroup(version, account, *controllers)
+                case ("group", int(version), bytes(accounting), *others):
+                    paths = cast("list[bytes | None]", others)
+                    self._group = Cgroup.from_address(version, accounting, *paths)
+                case ("asleep",):
+                    self.is_asleep = True
                 case ("erased", int(freed_bytes), int(held_bytes)):
                     self.erasure = Erasure(freed_bytes, held_bytes)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
@@ -128,11 +160,14 @@ class SupervisorChannel:
                     self.own_cpu_ns = max(self.own_cpu_ns, cast("int", report[-1]))
                     self._has_cleaned_up |= report[0] == "gone"
                     reports.append(report)
+                case ("failed", _):
+                    self._has_cleaned_up = True
+                    reports.append(report)
                 case _:
                     reports.append(report)
         if self.closed and self._group is not None and not self._has_cleaned_up:
             # The supervisor and its watchdog may both have been killed.
-            kill_all(self._group)
+            self._group.kill_and_wait(time.monotonic() + KILL_TIMEOUT_S)
             self._group.remove()
             self._group = None
         return reports
@@ -160,7 +195,12 @@ class SupervisorChannel:
             notice_ns: the CPU time at which the supervisor sends SIGTERM and reports immediately.
                 Disabled if 0 or equal to the ceiling.
         """
-        self._send("allow", ceiling_ns, notice_ns)
+        self._send("allow", _clamp_ns(ceiling_ns), _clamp_ns(notice_ns))
+
+    def wake(self) -> None:
+        """Makes a sleeping supervisor sample its job again. Call this once the job has run."""
+        self.is_asleep = False
+        self._send("wake")
 
     def signal(self, number: int, *, whole_tree: bool = False) -> None:
         """Sends a signal to the command's main process, or to its whole process tree."""
@@ -174,9 +214,9 @@ class SupervisorChannel:
             else:
                 self.signal(number, whole_tree=True)
 
-    def send_to_runner(self, *request: object) -> None:
+    def send_to_runner(self, name: str, *paths: str) -> None:
         """Sends a request to a VM's runner; see `maxwell.vm.runner`."""
-        self._send("vm", request)
+        self._send("vm", encode((name, *map(os.fsencode, paths))))
 
     def kill(self) -> None:
         """Kills the command and all of its descendants."""
@@ -196,31 +236,35 @@ class SupervisorChannel:
         """
         if self._has_exited:
             return True
-        if self._requests >= 0:
-            os.close(self._requests)
-            self._requests = -1
+        if not (self._is_closing or self.closed):
+            borrowed = socket.socket(fileno=self._descriptor)
+            borrowed.setblocking(True)  # Undoes the effect of `socket.setdefaulttimeout`.
+            borrowed.shutdown(socket.SHUT_WR)
+            borrowed.detach()
+        self._is_closing = True
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while not self.closed:
             if deadline is not None:
                 poller = select.poll()
-                poller.register(self._reports, select.POLLIN)
+                poller.register(self._descriptor, select.POLLIN)
                 if not poller.poll(max(0, deadline - time.monotonic()) * 1_000):
                     return False
             for report in self.read():
                 if on_report is not None:
                     on_report(report)
-        os.close(self._reports.fileno())
+        os.close(self._descriptor)
         self._wait()
         self._has_exited = True
         return True
 
     def _send(self, *message: object) -> None:
-        with suppress(BrokenPipeError):  # The supervisor's last report explains its exit.
-            send(self._requests, *message)
+        if not (self._is_closing or self.closed):
+            with suppress(ConnectionError):  # The supervisor's last report explains its exit.
+                send(self._descriptor, *message)
 
 
 class SupervisorHandle(SupervisorChannel):
-    """Starts a standalone command's supervisor in a new interpreter.
+    """Starts a standalone command's supervisor.
 
     Args:
         environ: the command's environment; inherited by default.
@@ -244,13 +288,11 @@ class SupervisorHandle(SupervisorChannel):
         streams: Streams = (None, None, None),
         inherits: bool = False,
     ) -> None:
-        requests, request_writer = os.pipe()
-        reports, report_writer = os.pipe()
-        super().__init__(request_writer, reports)
+        own, remote = channel_pair()
+        super().__init__(own)
         try:
-            for descriptor in (requests, report_writer):
-                os.set_inheritable(descriptor, True)
-            self.argv = [*interpreter_argv("supervisor"), str(requests), str(report_writer)]
+            os.set_inheritable(remote, True)
+            self.argv = [SUPERVISOR_PATH, "command", str(remote)]
             self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
                 self.argv,
                 stdin=streams[0],
@@ -259,28 +301,35 @@ class SupervisorHandle(SupervisorChannel):
                 env=environ,
                 cwd=cwd,
                 close_fds=not inherits,
-                pass_fds=() if inherits else (requests, report_writer),
+                pass_fds=() if inherits else (remote,),
                 process_group=0,
             )
         except OSError:
-            os.close(self._requests)
-            os.close(reports)
+            os.close(own)
             raise
         finally:
-            os.close(requests)
-            os.close(report_writer)
+            os.close(remote)
 
     def _wait(self) -> None:
         self.process.wait()
 
 
-def interpreter_argv(module: str) -> list[str]:
-    """Returns the command line that runs an executor module's `main` in an isolated interpreter."""
-    boot = (
-        "import sys; sys.path.insert(0, sys.argv[1]); "
-        f"from maxwell.executor.{module} import main; main()"
-    )
-    return [sys.executable, "-I", "-S", "-c", boot, str(Path(__file__).resolve().parents[2])]
+def channel_pair() -> tuple[int, int]:
+    """Returns the two ends of a new socket between Maxwell and a supervisor."""
+    own, remote = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    if socket.getdefaulttimeout() is not None:
+        own.setblocking(True)
+        remote.setblocking(True)
+    return own.detach(), remote.detach()
+
+
+def _c_strings(strings: Collection[str]) -> tuple[int, bytes]:
+    return len(strings), os.fsencode("\0".join((*strings, "")))
+
+
+def _clamp_ns(cpu_ns: int) -> int:
+    """Limits a CPU time to the protocol's range. A large budget can pay for centuries."""
+    return max(0, min(cpu_ns, NO_CEILING_NS))
 
 
 def chosen_meter() -> str:
@@ -325,8 +374,7 @@ def _signal_settings(main: int) -> dict[str, object] | None:
 
 def _choose_cores(count: int | None) -> list[int]:
     """Chooses cores from a PID-based offset, so that concurrent runs spread out."""
-    cores = sorted(os.sched_getaffinity(0))
-    if count is None or count >= len(cores):
+    if count is None or count >= len(cores := sorted(os.sched_getaffinity(0))):
         return []
     first = os.getpid() % len(cores)
     return [cores[(first + offset) % len(cores)] for offset in range(count)]

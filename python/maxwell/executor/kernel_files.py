@@ -21,12 +21,6 @@ def read_kernel_file(path: str) -> bytes:
         os.close(descriptor)
 
 
-def counter(text: bytes, label: bytes) -> int:
-    """Returns the number that follows `label` in a kernel file, or 0 if there is none."""
-    words = text.partition(label)[2].split(None, 1)
-    return int(words[0]) if words else 0
-
-
 def write_kernel_file(path: str, text: str) -> None:
     """Writes to an existing kernel file in one system call."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)

@@ -1,50 +1,61 @@
-"""The pipe protocol between Maxwell and a supervisor: length-prefixed tuples.
+"""The protocol between Maxwell and a supervisor: length-prefixed MessagePack arrays on a socket.
 
-`marshal` costs no import time and is safe here, because both ends run the same interpreter and the
-pipes are private.
+The methods of `SupervisorChannel` send the requests. A supervisor sends these reports:
+
+    ("group", version, *directories)             the command's cgroups; see `Cgroup`
+    ("ready", pid, meter)                        the process exists, and waits for `allow`
+    ("started",) or ("failed", errno)            the outcome of the start; a failure is final
+    ("output", stream, data)                     a job's stdout (1) or stderr (2)
+    ("erased", freed_bytes, held_bytes)          the erasure has changed
+    ("used", cpu_ns, memory_bytes, processes, own_cpu_ns)
+    ("asleep",)                                  an idle job is not sampled again until `wake`
+    ("stopped",)                                 job control has stopped a standalone command
+    ("limit", "memory" or "processes", usage)    the supervisor is killing the tree
+    ("vm", ...)                                  a report of `maxwell.vm.runner`
+    ("ended", returncode)                        the main process has exited
+    ("survivors", count)                         processes of another user could not be killed
+    ("gone", returncode, cpu_ns, orphan_count, own_cpu_ns)
 """
 
 from __future__ import annotations
 
-import marshal
 import os
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from maxwell.util.framing import FrameSplitter, frame
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 Message = tuple[object, ...]
 
 CONFINED: Final = "maxwell:confined"
 """A marker in `argv[0]` that runs the command through the sandbox's signal proxy."""
-_READ_BYTES: Final = 1 << 16
+PACKET_BYTES_MAX: Final = 64 << 10
+"""The size of the largest packet in either direction."""
+
+encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.encode
+decode: Final[Callable[[bytes | bytearray], Message]] = msgspec.msgpack.Decoder(Message).decode
 
 
 def send(descriptor: int, *message: object) -> None:
     """Writes one message.
 
     Raises:
-        OSError: the reader has closed the pipe.
+        ConnectionError: the reader has closed the socket.
     """
-    send_all(descriptor, message)
-
-
-def send_all(descriptor: int, *messages: Message) -> None:
-    """Writes several messages at once, so that the reader wakes up only once.
-
-    Raises:
-        OSError: the reader has closed the pipe.
-    """
-    frames = [frame(marshal.dumps(message)) for message in messages]  # type: ignore[arg-type]
-    rest = memoryview(b"".join(frames))
-    while rest:
-        rest = rest[os.write(descriptor, rest) :]
+    data = frame(encode(message))
+    for start in range(0, len(data), PACKET_BYTES_MAX):
+        os.write(descriptor, data[start : start + PACKET_BYTES_MAX])
 
 
 class MessageReader:
-    """Reads messages from a pipe.
+    """Reads messages from a packet socket.
 
     Attributes:
-        closed: whether the writer has closed the pipe.
+        closed: whether the writer has closed the socket.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -52,19 +63,11 @@ class MessageReader:
         self._frames = FrameSplitter()
         self.closed = False
 
-    def fileno(self) -> int:
-        """Returns the pipe's descriptor, for `select`."""
-        return self._descriptor
-
     def read(self) -> list[Message]:
-        """Blocks until data arrives and returns all complete messages."""
-        data = os.read(self._descriptor, _READ_BYTES)
+        """Blocks until a packet arrives and returns its messages."""
+        try:
+            data = os.read(self._descriptor, PACKET_BYTES_MAX)
+        except ConnectionResetError:  # The writer exited with a request unread. Its reports follow.
+            data = os.read(self._descriptor, PACKET_BYTES_MAX)
         self.closed = not data
-        return [*map(marshal.loads, self._frames.feed(data))]
-
-    def read_one(self) -> Message | None:
-        """Reads one message, or None at EOF. Use only when no second message can be pending."""
-        while not self.closed:
-            for message in self.read():
-                return message
-        return None
+        return [*map(decode, self._frames.feed(data))]

@@ -2,7 +2,7 @@
 
 The daemon creates one file per command, named after the supervisor's PID, and deletes it when the
 command exits; see `maxwell.engine.drivers.process.crash_records`. Each line after the first is a
-reading of the command's total CPU time in nanoseconds.
+reading of the command's total CPU time in nanoseconds. Supervisors append them too.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Length-prefixed frames for the pipes and sockets between Maxwell's processes.
 
-A frame is a little-endian 32-bit length followed by that many bytes. The supervisor imports this
-module under `python -I -S`, so it may use only the standard library.
+A frame is a little-endian 32-bit length followed by that many bytes.
 """
 
 from __future__ import annotations

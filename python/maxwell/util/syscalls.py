@@ -3,7 +3,7 @@
 conda-forge builds Python against glibc 2.17, so it lacks these calls even where the kernel has
 them. They go through the C library on every build, so that all builds run the same code.
 
-Supervisors import this module, so it must load quickly and need only the standard library.
+The sandbox's signal proxy imports this module, so it must need only the standard library.
 """
 
 from __future__ import annotations

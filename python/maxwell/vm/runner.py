@@ -3,15 +3,22 @@
 The supervisor starts it in the job's cgroup, so its work is billed and paused with the job. It is
 the monitor's parent, forwards signals to the guest and exits with the command's status.
 
-It reads requests from the supervisor: `("suspend", directory)` and `("resume",)`. It sends reports
-that start with `"vm"`; `maxwell.executor.runner_link` lists them.
+It reads requests from the supervisor, `("suspend", directory)` and `("resume",)`, and sends these
+reports, one per packet:
+
+    ("vm", "running")                     the command has started or resumed
+    ("vm", "suspending" or "stopping")    erasure is no longer counted; not relayed to Maxwell
+    ("vm", "suspended", size_bytes)       the VM is on disk, and its memory has been released
+    ("vm", "suspend_failed", message)     the VM keeps running
+    ("vm", "warning", text)
+    ("vm", "out_of_memory")
+    ("vm", "failed", code, message, hint) the runner is about to exit
 """
 
 from __future__ import annotations
 
 import errno
 import json
-import marshal
 import os
 import shutil
 import signal
@@ -25,7 +32,7 @@ import msgspec
 from maxwell.errors import GuestError, MaxwellError, ModuleError, VmError
 from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
 from maxwell.executor.exit_status import orphan_warning
-from maxwell.executor.runner_link import MESSAGE_BYTES_MAX, WARNING_SIGNAL
+from maxwell.executor.supervisor_protocol import PACKET_BYTES_MAX, decode, encode
 from maxwell.vm import checkpoint
 from maxwell.vm.images.usage import hold_image, pin_image
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
@@ -45,6 +52,9 @@ IDLE_S: Final = 1.0
 """The interval at which a job in the background checks whether it may read the terminal."""
 STALLED_OUTPUT_TIMEOUT_S: Final = 5
 """The time that a terminated job waits for a reader to accept its remaining output."""
+WARNING_SIGNAL: Final = signal.SIGPWR
+"""The supervisor's request to send SIGTERM to every process in the guest."""
+REPORT_CHARACTERS_MAX: Final = 2_000
 WARNINGS_MAX: Final = 100
 """Limit on the warnings about files, whose number the guest controls."""
 _TERMINATING: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
@@ -102,8 +112,10 @@ class Runner:
             finally:
                 self.report("stopping")
 
-    def report(self, *message: object) -> None:
-        os.write(self._control, marshal.dumps(("vm", *message)))  # type: ignore[arg-type]
+    def report(self, *texts: str) -> None:
+        # A message may contain a file name that is not UTF-8.
+        valid = (text[:REPORT_CHARACTERS_MAX].encode(errors="backslashreplace") for text in texts)
+        os.write(self._control, encode(("vm", *map(bytes.decode, valid))))
 
     def _start(self) -> None:
         spec, state = self._spec, SessionState()
@@ -150,8 +162,8 @@ class Runner:
                 self._forward_signals()
             if self._control in ready:
                 match self._read_request():
-                    case ("suspend", str(directory)):
-                        self._suspend(Path(directory))
+                    case ("suspend", bytes(directory)):
+                        self._suspend(Path(os.fsdecode(directory)))
                     case _:
                         self.report("running")
             if session.is_stopped and self._is_stop_requested:
@@ -229,10 +241,10 @@ class Runner:
                 self._forward_signals()
 
     def _read_request(self) -> object:
-        data = os.read(self._control, MESSAGE_BYTES_MAX)
+        data = os.read(self._control, PACKET_BYTES_MAX)
         if not data:
             raise VmError("the VM's supervisor has exited")
-        return marshal.loads(data)  # noqa: S302 - a private socket
+        return decode(data)
 
     # Signals.
 
@@ -314,7 +326,7 @@ class Runner:
 
     def _become_placeholder(self, launch: Launch) -> NoReturn:
         """Executes a small program that starts this one again when the next request arrives."""
-        report_fd = memory_file(marshal.dumps(("vm", "suspended", launch.snapshot_bytes)))
+        report_fd = memory_file(encode(("vm", "suspended", launch.snapshot_bytes)))
         launch = msgspec.structs.replace(launch, report_fd=report_fd)
         launch_fd = memory_file(checkpoint.encode_json(launch))
         for descriptor in (
@@ -361,7 +373,7 @@ def main() -> NoReturn:
     except _SignalledError as error:
         status = -error.args[0]
     except MaxwellError as error:
-        runner.report("failed", error.code, error.message[:2_000], error.hint or "")
+        runner.report("failed", error.code, error.message, error.hint or "")
         status = error.exit_code
     if status < 0:
         # A stop signal would leave this process running, and a guest can claim any signal.

@@ -4,12 +4,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from engine.driver_harness import Harness
-from executor.meters import MEMORY_METERS
-from maxwell.executor.cgroups import own_cgroups
+from executor.meters import MEMORY_METERS, cgroups_of
 
 
 def test_cgroup_v2_provides_every_controller():
-    assert list(own_cgroups()) == [""]
+    assert list(cgroups_of()) == [""]
     assert MEMORY_METERS == ("cgroup-v2",)
 
 

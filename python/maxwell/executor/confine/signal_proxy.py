@@ -2,7 +2,7 @@
 
 The command has its own session, so it cannot signal the user's other processes or inject terminal
 input. The proxy receives terminal signals on behalf of the command, and stops when the command
-stops. The supervisor's child runs the proxy directly, which avoids starting another interpreter.
+stops. The supervisor starts the proxy in place of the command, with the command's signals blocked.
 """
 
 from __future__ import annotations
@@ -10,9 +10,11 @@ from __future__ import annotations
 import _socket as socket  # The public module is slow to import.
 import errno
 import fcntl
+import marshal
 import os
 import resource
 import signal
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -48,7 +50,22 @@ _ANCILLARY_BYTES: Final = 2_048
 """Enough for the 253 descriptors that one message can pass."""
 
 
-def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: int) -> NoReturn:
+def main() -> NoReturn:
+    """Runs the proxy. The last arguments are `error_fd` and a file with the other parameters."""
+    error_fd, spec_fd = map(int, sys.argv[-2:])
+    with open(spec_fd, "rb") as file:
+        argv, environ = marshal.load(file)  # noqa: S302 - a private file
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)  # Python ignores these two.
+    if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    try:
+        _run_signal_proxy(argv, environ, error_fd)
+    except OSError as error:
+        _fail(error.errno or errno.EIO, error_fd)
+
+
+def _run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: int) -> NoReturn:
     """Runs bubblewrap and exits with the sandboxed command's status.
 
     Args:
@@ -56,7 +73,6 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
         environ: the command's environment.
         error_fd: a descriptor that receives the errno if the command cannot be executed.
     """
-    signal.set_wakeup_fd(-1)
     ignored = [
         number for number in _FORWARDED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN
     ]

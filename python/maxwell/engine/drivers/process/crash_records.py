@@ -10,20 +10,18 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
 from maxwell.engine.core.gap_billing import CpuUsage
-from maxwell.executor.cgroups import PREFIX, Cgroup
+from maxwell.executor.cgroups import KILL_TIMEOUT_S, PREFIX, Cgroup
 from maxwell.executor.usage_file import append_usage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
-KILL_TIMEOUT_S: Final = 10.0
-"""How long recovery waits for all killed commands to exit before it bills them."""
 _INFIX: Final = "-command-"
 _READING_DIGITS_MAX: Final = 19
 
@@ -54,7 +52,8 @@ def create_record(path: str, pid: int, power_mw: int, cgroup: Cgroup | None) -> 
             None if other is None else os.fsencode(other) for other in others
         )
         address = (version, os.fsencode(accounting), freezer, limits, memory)
-    Path(path).write_bytes(msgspec.json.encode(_Header(pid, power_mw, address)) + b"\n")
+    with open(path, "wb", buffering=0) as file:
+        file.write(msgspec.json.encode(_Header(pid, power_mw, address)) + b"\n")
 
 
 def kill_recorded_commands(directory: Path) -> None:
@@ -77,8 +76,7 @@ def collect_usage(slots: Path) -> dict[int, CpuUsage]:
     for path, header, cgroup, cpu_ns in _read_records(slots.parent, f"{slots.name}{_INFIX}*"):
         final_ns = 0
         if cgroup is not None:
-            while cgroup.kill()[0] and time.monotonic() < deadline:
-                time.sleep(0.005)
+            cgroup.kill_and_wait(deadline)
             with suppress(OSError):
                 final_ns = cgroup.cpu_ns()
                 append_usage(str(path), final_ns)
@@ -105,8 +103,7 @@ def _cgroup_of(header: _Header) -> Cgroup | None:
     """Returns the recorded cgroup, unless a path is not that of a command's cgroup."""
     if header.cgroup is None:
         return None
-    version, accounting, *others = header.cgroup
-    freezer, limits, memory = (None if other is None else os.fsdecode(other) for other in others)
-    cgroup = Cgroup(version, os.fsdecode(accounting), freezer, limits, memory)
-    paths = filter(None, (os.fsdecode(accounting), freezer, limits, memory))
+    cgroup = Cgroup.from_address(*header.cgroup)
+    _, *directories = cgroup.address
+    paths = filter(None, directories)
     return cgroup if all(os.path.basename(path).startswith(PREFIX) for path in paths) else None

@@ -41,6 +41,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
+from maxwell.executor.handle import NO_CEILING_NS
 from maxwell.executor.process_tree import parent_pid
 from maxwell.executor.usage_file import usage_path
 
@@ -61,12 +62,8 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
-OUTPUT_BYTES: Final = 1 << 18
-"""Read limit per output stream and event-loop iteration."""
 SUPERVISOR_EXIT_TIMEOUT_S: Final = 0.1
 """How long to wait for a supervisor to exit before retrying in a later epoch."""
-NO_CEILING_NS: Final = 1 << 62
-"""An unlimited CPU allowance for the supervisor, since the cell throttles the tree."""
 
 
 class CommandTree:
@@ -95,6 +92,10 @@ class CommandTree:
         """Whether the exit has been reported."""
         self.weighed: Message | None = None
         """The last `weigh` message that the worker was sent."""
+        self.counted_ns: tuple[int, int] = (0, 0)
+        """The CPU times of the command and its supervisor that the driver's totals include."""
+        self.woken_at_ns = 0
+        """The CPU time that the worker had metered when the supervisor was last woken."""
         self.labelled_uj = 0
         """The energy that the command's `energy_basis` describes."""
         self.measured_uj = 0
@@ -138,8 +139,8 @@ class ProcessDriver(CommandDriver):
         self._tariff = command_tariff(model, engine.config)
         self._base = base
         self._trees: dict[int, CommandTree] = {}
-        self._ended_ns = 0
-        self._ended_supervisors_ns = 0
+        self._commands_ns = 0
+        self._supervisors_ns = 0
         self._unreaped: list[CommandTree] = []
         self._settling: set[int] = set()
         """The exited commands whose last model calls the gateway has yet to settle."""
@@ -148,7 +149,7 @@ class ProcessDriver(CommandDriver):
 
     @property
     def poll_fd(self) -> int | None:
-        """Readable when a supervisor message or command output is available."""
+        """Readable when a supervisor has sent a report."""
         return self._selector.fileno()
 
     def start(
@@ -191,14 +192,12 @@ class ProcessDriver(CommandDriver):
             umask=entry.config.umask,
             erasure_tax=taxes_erasure(entry, self._engine.config),
             runner_spec=launch.runner_spec,
+            tty=entry.config.tty,
         )
         entry.energy_basis = self._tariff.constant_basis
         monitor = self.monitor_type(entry.config.memory_max_bytes, on_cell=True)
         tree = self._trees[entry.pid] = CommandTree(entry, supervisor, monitor, ready, retry)
-        self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
-        for number, descriptor in supervisor.outputs.items():
-            os.set_blocking(descriptor, False)
-            self._selector.register(descriptor, selectors.EVENT_READ, (tree, number))
+        self._selector.register(supervisor.fileno(), selectors.EVENT_READ, tree)
 
     def _fail_start(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
         self._engine.end(entry, start_failure(error), self._engine.clock.elapsed_ns)
@@ -229,10 +228,10 @@ class ProcessDriver(CommandDriver):
         config, cwd = entry.config, self._directory_of(entry.config)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
-                return self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
+                return self._fork_client.spawn(cwd, stdin.fileno())
         if entry.pid not in self._input_pipes:
             self._input_pipes[entry.pid] = self._inputs.open_pipe(entry)
-        return self._fork_client.spawn(cwd, self._input_pipes[entry.pid], tty=config.tty)
+        return self._fork_client.spawn(cwd, self._input_pipes[entry.pid])
 
     def _close_input_pipe(self, entry: ProcessEntry) -> None:
         if (reader := self._input_pipes.pop(entry.pid, None)) is not None:
@@ -241,13 +240,19 @@ class ProcessDriver(CommandDriver):
     @property
     def cpu_ns(self) -> int:
         """Total CPU time of running and exited commands, as reported by their supervisors."""
-        return self._ended_ns + sum(tree.supervisor.cpu_ns for tree in self._trees.values())
+        return self._commands_ns
 
     @property
     def overhead_ns(self) -> int:
         """The supervisors' CPU time, excluding the part that `RUSAGE_CHILDREN` already counts."""
-        running_ns = sum(tree.supervisor.own_cpu_ns for tree in self._trees.values())
-        return self._ended_supervisors_ns + running_ns - self._fork_client.reaped_ns
+        return self._supervisors_ns - self._fork_client.reaped_ns
+
+    def _count_cpu_time(self, tree: CommandTree) -> None:
+        """Adds the CPU time that a supervisor has reported since the last call to the totals."""
+        command_ns, supervisor_ns = tree.counted_ns
+        tree.counted_ns = tree.supervisor.cpu_ns, tree.supervisor.own_cpu_ns
+        self._commands_ns += tree.supervisor.cpu_ns - command_ns
+        self._supervisors_ns += tree.supervisor.own_cpu_ns - supervisor_ns
 
     # Supervisor messages and command output.
 
@@ -258,16 +263,15 @@ class ProcessDriver(CommandDriver):
                 continue  # an earlier event in this batch ended the command
             if key.data is None:
                 continue  # A subclass has registered the descriptor.
-            tree, number = key.data
-            if number:
-                self._read_output(tree, key.fd, number)
-            else:
-                for report in tree.supervisor.read():
+            tree: CommandTree = key.data
+            for report in tree.supervisor.read():
+                if not self._take_output(tree, report):
                     self._on_report(tree, report)
-                if tree.supervisor.closed:
-                    self._unwatch(key.fd)
-                    tree.monitor.on_disconnect()
-                self._apply(tree)
+            self._count_cpu_time(tree)
+            if tree.supervisor.closed:
+                self._unwatch(key.fd)
+                tree.monitor.on_disconnect()
+            self._apply(tree)
         settling, self._settling = self._settling, set()
         for tree in filter(None, map(self._trees.get, settling)):
             self._apply(tree)
@@ -277,17 +281,15 @@ class ProcessDriver(CommandDriver):
             self._schedule(tree, report)
         tree.monitor.on_report(report)
 
-    def _read_output(self, tree: CommandTree, descriptor: int, number: int) -> None:
-        try:
-            data = os.read(descriptor, OUTPUT_BYTES)
-        except BlockingIOError:
-            return
-        except OSError:
-            data = b""
-        if not data:
-            self._selector.unregister(descriptor)
-            return
-        self._engine.dispatch(tree.entry, Output(pid=tree.entry.pid, stream=number, data=data))
+    def _take_output(self, tree: CommandTree, report: tuple[object, ...]) -> bool:
+        """Returns whether a report is command output, and dispatches it if so."""
+        match report:
+            case ("output", int(stream), bytes(data)):
+                if (entry := tree.entry).exit_status is None:
+                    self._engine.dispatch(entry, Output(pid=entry.pid, stream=stream, data=data))
+                return True
+            case _:
+                return False
 
     def _schedule(self, tree: CommandTree, report: tuple[object, ...]) -> None:
         """Forwards a supervisor's startup and usage reports to the command's worker."""
@@ -399,6 +401,9 @@ class ProcessDriver(CommandDriver):
         for tree in filter(None, map(self._trees.get, slots)):
             if tree.is_over:
                 continue
+            if tree.supervisor.is_asleep and slots[tree.entry.pid].cpu_ns != tree.woken_at_ns:
+                tree.woken_at_ns = slots[tree.entry.pid].cpu_ns
+                tree.supervisor.wake()
             tree.monitor.tick(now_ns)
             if tree.monitor.is_running:
                 self._check_limits(tree, now_ns)
@@ -482,14 +487,6 @@ class ProcessDriver(CommandDriver):
         if tree.record_path:
             with suppress(OSError):
                 os.unlink(tree.record_path)
-        self._ended_supervisors_ns += tree.supervisor.own_cpu_ns
-        self._ended_ns += tree.supervisor.cpu_ns
-        for number, descriptor in tree.supervisor.outputs.items():
-            with suppress(OSError):
-                while data := os.read(descriptor, OUTPUT_BYTES):
-                    self._engine.dispatch(entry, Output(pid=entry.pid, stream=number, data=data))
-            self._unwatch(descriptor)
-            os.close(descriptor)
 
     def on_epoch(self) -> None:
         """Reaps supervisors that were slow to exit."""
@@ -497,7 +494,13 @@ class ProcessDriver(CommandDriver):
 
     def _reap(self, tree: CommandTree, timeout_s: float) -> bool:
         """Waits for a supervisor and records its warnings; returns whether it has exited."""
-        has_exited = tree.supervisor.close(timeout_s, tree.monitor.on_report)
+
+        def on_report(report: tuple[object, ...]) -> None:
+            if not self._take_output(tree, report):
+                tree.monitor.on_report(report)
+
+        has_exited = tree.supervisor.close(timeout_s, on_report)
+        self._count_cpu_time(tree)
         for text in tree.monitor.take_warnings():
             if tree.entry.exit_status is None:
                 tree.entry.warnings.append(text)
@@ -513,10 +516,6 @@ class ProcessDriver(CommandDriver):
         """Shuts down all supervisors."""
         for tree in (*self._trees.values(), *self._unreaped):
             tree.supervisor.close()
-        for tree in self._trees.values():
-            for descriptor in tree.supervisor.outputs.values():
-                os.close(descriptor)
-            tree.supervisor.outputs.clear()
         while self._input_pipes:
             os.close(self._input_pipes.popitem()[1])
         self._fork_client.close()

@@ -99,7 +99,7 @@ class CommandMonitor:
             self._set_status(status)
 
     def on_disconnect(self) -> None:
-        """Records that the supervisor has closed its report pipe."""
+        """Records that the supervisor has closed its socket."""
         lost = ExitStatus("lost", "supervisor_lost", "its supervisor process was killed")
         self.abort(lost if self._on_cell else self._status or lost)
 

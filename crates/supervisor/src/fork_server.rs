@@ -1,0 +1,152 @@
+//! The fork server, which starts the supervisors of a fleet or node.
+//!
+//! Supervisors that are forked from one small process start quickly and share its memory. The server
+//! receives only descriptors. A job's arguments and environment go directly to the job's supervisor,
+//! so later jobs cannot inherit them.
+//!
+//! The server also cleans up after a supervisor that crashes: as a child subreaper, the server adopts
+//! the orphaned processes and kills them. The server exits once Maxwell has disconnected and no
+//! supervisor remains.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
+
+use crate::cgroup::Cgroup;
+use crate::cgroup_parents::Parents;
+use crate::channel::Channel;
+use crate::protocol::Field;
+use crate::signals::{self, ChildEvents, SignalSet};
+use crate::supervisor::{self, Inheritance, append_usage};
+use crate::sys::{self, Pid, Resource, readable};
+use crate::tree::Tree;
+
+struct Server<'a> {
+    maxwell: Option<OwnedFd>,
+    parents: Parents,
+    usage_prefix: &'a OsStr,
+    /// Each supervisor's channel and cgroup. Maxwell sees a channel close only after the cleanup.
+    jobs: BTreeMap<Pid, (OwnedFd, Option<Cgroup>)>,
+}
+
+pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Result<()> {
+    signals::shield();
+    // Jobs must not inherit signals that Maxwell's parent ignored.
+    (1..=libc::SIGRTMAX())
+        .filter(|&number| number != libc::SIGPIPE)
+        .for_each(signals::restore_default);
+    sys::set_soft_limit(Resource::Files, |_| u64::MAX);
+    sys::become_subreaper();
+    let (maxwell, events) = (sys::pidfd(sys::parent_pid()), ChildEvents::open()?);
+    let mut server =
+        Server { maxwell, parents: Parents::find(meter), usage_prefix, jobs: BTreeMap::new() };
+    loop {
+        let entries =
+            [readable(server.maxwell.as_ref()), readable(Some(&control)), readable(Some(&events))];
+        let [maxwell, request, children] = sys::poll(entries, None);
+        if maxwell != 0 {
+            break;
+        }
+        if children != 0 {
+            events.clear();
+            while server.reap(libc::WNOHANG) {}
+        }
+        if request != 0 {
+            let Some(descriptors) = sys::receive_descriptors(&control) else { break };
+            server.accept(descriptors);
+        }
+    }
+    drop(control);
+    while !server.jobs.is_empty() && server.reap(0) {}
+    Ok(())
+}
+
+impl Server<'_> {
+    /// Forks a supervisor. The descriptors are its channel, working directory and standard input.
+    fn accept(&mut self, descriptors: Vec<OwnedFd>) {
+        let mut descriptors = descriptors.into_iter();
+        let Some(socket) = descriptors.next() else { return };
+        let (Some(directory), Some(stdin)) = (descriptors.next(), descriptors.next()) else {
+            // The kernel drops the descriptors that exceed the open-file limit.
+            return report_failure(socket, None, libc::EMFILE);
+        };
+        let cgroup = self.parents.create();
+        match sys::fork() {
+            Ok(0) => self.supervise(socket, cgroup, directory, stdin),
+            Ok(pid) => drop(self.jobs.insert(pid, (socket, cgroup))),
+            Err(error) => report_failure(socket, cgroup.as_ref(), sys::errno_of(&error)),
+        }
+    }
+
+    /// Runs a supervisor in the forked child.
+    fn supervise(
+        &mut self,
+        socket: OwnedFd,
+        cgroup: Option<Cgroup>,
+        directory: OwnedFd,
+        stdin: OwnedFd,
+    ) -> ! {
+        if let Err(error) =
+            sys::change_directory(&directory).and_then(|()| sys::redirect(&stdin, 0))
+        {
+            report_failure(socket, cgroup.as_ref(), sys::errno_of(&error));
+            sys::exit(0);
+        }
+        drop((directory, stdin));
+        let maxwell = self.maxwell.take();
+        sys::close_all_except(
+            &maxwell.iter().chain([&socket]).map(AsRawFd::as_raw_fd).collect::<Vec<_>>(),
+        );
+        // A high descriptor number would give the command a large descriptor table.
+        let mut channel = Channel::new(socket.try_clone().unwrap_or(socket));
+        let Some(settings) = channel.await_settings() else {
+            cgroup.inspect(Cgroup::remove);
+            sys::exit(0);
+        };
+        let inherited = Inheritance {
+            channel,
+            cgroup,
+            maxwell,
+            watchdog: None,
+            signal_probe: None,
+            mask: SignalSet::of(&[]),
+            relays_output: true,
+            startup_ns: 0,
+            usage_path: self.usage_path(sys::pid()),
+        };
+        supervisor::run(settings, inherited)
+    }
+
+    /// Reaps one supervisor or adopted orphan; returns whether there was one.
+    fn reap(&mut self, flags: i32) -> bool {
+        let Ok(Some((pid, status, _))) = sys::wait(-1, flags) else { return false };
+        if let Some((socket, cgroup)) = self.jobs.remove(&pid)
+            && status != 0
+        {
+            let mut tree = Tree::new(cgroup);
+            tree.kill(&self.jobs.keys().copied().collect(), || {});
+            let mut channel = Channel::new(socket);
+            if let Some(cpu_ns) = tree.cgroup.as_ref().and_then(Cgroup::cpu_ns) {
+                append_usage(self.usage_path(pid).as_deref(), cpu_ns);
+                channel.report_crash(cpu_ns, 0);
+            }
+            tree.remove_cgroup();
+        }
+        true
+    }
+
+    fn usage_path(&self, supervisor: Pid) -> Option<PathBuf> {
+        let mut path = self.usage_prefix.to_owned();
+        path.push(supervisor.to_string());
+        (!self.usage_prefix.is_empty()).then(|| path.into())
+    }
+}
+
+fn report_failure(socket: OwnedFd, cgroup: Option<&Cgroup>, errno: i32) {
+    cgroup.inspect(|cgroup| cgroup.remove());
+    let mut channel = Channel::new(socket);
+    channel.report("failed", &[Field::Signed(errno)]);
+    channel.flush();
+}

@@ -1,0 +1,148 @@
+//! Samples a tree's memory and process count, and detects the limits that it has exceeded.
+
+use crate::erasure::ErasureMeter;
+use crate::memory::{self, MemorySample};
+use crate::pacing::{INTERVAL_NS, Pacing};
+use crate::process_tree::descendants;
+use crate::protocol::Settings;
+use crate::sys::{self, Pid};
+use crate::tree::Tree;
+
+/// The number of processes that a memory estimate reads on an overloaded host.
+const ESTIMATE_PROCESSES_MAX: usize = 16;
+
+/// A limit's name in the `limit` report, and the usage that exceeded it.
+pub(crate) type Excess = (&'static str, u64);
+
+/// The circumstances of a sample.
+#[derive(Clone, Copy)]
+pub(crate) struct Conditions {
+    pub(crate) now_ns: u64,
+    /// Whether the run queue is long enough to delay the supervisor and the tree's processes.
+    pub(crate) is_overloaded: bool,
+    /// Whether the supervisor may freeze the tree and thaw it again.
+    pub(crate) may_freeze: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Sampler {
+    pub(crate) memory_bytes: u64,
+    pub(crate) processes: u64,
+    pub(crate) erasure: ErasureMeter,
+    pub(crate) memory_due_ns: u64,
+    /// The CPU time of the page table walks since this field was last cleared.
+    pub(crate) walk_ns: u64,
+    /// The memory limit if the supervisor enforces it.
+    sampled_limit: Option<u64>,
+    /// The memory limit if the kernel enforces it, until it has been exceeded.
+    kernel_limit: Option<u64>,
+    processes_max: u64,
+    erasure_tax: bool,
+    /// Counters that `record_erasure` has yet to see.
+    pending: Option<MemorySample>,
+    /// Whether a sample has found the main process without an address space.
+    saw_exit: bool,
+}
+
+impl Sampler {
+    /// Takes on the limits, and hands the memory limit to the kernel if possible.
+    pub(crate) fn set_limits(&mut self, settings: &Settings, tree: &Tree) {
+        let is_accepted =
+            |&limit: &u64| tree.memory().is_some_and(|memory| memory.set_limit(limit));
+        self.kernel_limit = settings.memory_max.filter(is_accepted);
+        self.sampled_limit = settings.memory_max.filter(|_| self.kernel_limit.is_none());
+        (self.processes_max, self.erasure_tax) = (settings.processes_max, settings.erasure_tax);
+    }
+
+    /// Whether only frequent samples can keep the tree within its limits.
+    pub(crate) fn enforces_limits(&self, tree: &Tree) -> bool {
+        // `RLIMIT_NPROC` holds back a fork bomb, but does not apply to root.
+        self.sampled_limit.is_some() || (!tree.limits_processes() && sys::user() == 0)
+    }
+
+    pub(crate) fn has_memory_limit(&self) -> bool {
+        self.sampled_limit.or(self.kernel_limit).is_some()
+    }
+
+    /// Returns the memory limit the first time that the kernel is found to have enforced it.
+    pub(crate) fn take_oom_kill(&mut self, tree: &Tree) -> Option<Excess> {
+        let was_killed = |_: &mut u64| tree.memory().is_some_and(|memory| memory.was_oom_killed());
+        self.kernel_limit.take_if(was_killed).map(|limit| ("memory", limit))
+    }
+
+    /// Counts the processes, and measures memory if that is due.
+    pub(crate) fn check(
+        &mut self,
+        tree: &mut Tree,
+        pacing: &Pacing,
+        at: Conditions,
+    ) -> Option<Excess> {
+        let pids = tree.pids();
+        self.processes = pids.len() as u64;
+        if self.processes > self.processes_max && !tree.limits_processes() {
+            return Some(("processes", self.processes));
+        }
+        let resident_bytes = || pids.iter().map(|&pid| memory::resident_bytes(pid)).sum::<u64>();
+        let may_exceed = self.sampled_limit.is_some_and(|limit| resident_bytes() > limit);
+        // Under load, reading memory can block on a descheduled process's mmap lock.
+        let needs_freeze = at.is_overloaded && at.may_freeze;
+        if !may_exceed && (needs_freeze || at.now_ns < self.memory_due_ns) {
+            self.estimate(tree, at.now_ns);
+            if self.erasure_tax && self.pending.is_none() {
+                // Memory samples can be seconds apart, which would let unpaid tax pile up.
+                self.pending = tree.memory().map(|memory| memory.sample());
+            }
+            return None;
+        }
+        if needs_freeze {
+            tree.freeze(true);
+        }
+        let started_ns = sys::own_cpu_ns();
+        self.measure(tree, &pids);
+        self.walk_ns = sys::own_cpu_ns() - started_ns;
+        self.memory_due_ns = at.now_ns + pacing.measurement_delay_ns(self.walk_ns);
+        if self.sampled_limit.is_some_and(|limit| self.memory_bytes > limit) {
+            return Some(("memory", self.memory_bytes));
+        }
+        if needs_freeze {
+            tree.freeze(false);
+        }
+        None
+    }
+
+    fn measure(&mut self, tree: &Tree, pids: &[Pid]) {
+        if let Some(controller) = tree.memory() {
+            let (pss_bytes, sample) = (memory::sample_processes(pids).0, controller.sample());
+            // PSS omits unmapped memfd and tmpfs pages.
+            (self.memory_bytes, self.pending) = (pss_bytes.max(sample.held_bytes), Some(sample));
+        } else {
+            let allocations = memory::minor_faults(descendants());
+            let (pss_bytes, sample) = memory::sample_processes(pids);
+            (self.memory_bytes, self.pending) =
+                (pss_bytes, Some(MemorySample { allocations, ..sample }));
+        }
+    }
+
+    /// Records a lower bound for memory use if a sample is due, when the host is too busy for PSS.
+    pub(crate) fn estimate(&mut self, tree: &Tree, now_ns: u64) {
+        if now_ns < self.memory_due_ns {
+            return;
+        }
+        self.pending = tree.memory().map(|memory| memory.sample());
+        let largest =
+            || descendants().take(ESTIMATE_PROCESSES_MAX).map(memory::anonymous_bytes).max();
+        self.memory_bytes =
+            self.pending.map(|sample| sample.held_bytes).or_else(largest).unwrap_or(0);
+        self.memory_due_ns = now_ns + INTERVAL_NS;
+    }
+
+    /// Passes the last sample to the erasure meter, unless it would count the exit of `main` as a free.
+    pub(crate) fn record_erasure(&mut self, main: Pid) {
+        let Some(sample) = self.pending.take() else { return };
+        if !self.saw_exit && memory::resident_bytes(main) == 0 {
+            self.saw_exit = true;
+        } else {
+            self.erasure.update(sample);
+        }
+    }
+}
