@@ -1,4 +1,4 @@
-"""Measures the speed, billing accuracy and auction shares of two-core commands on a node."""
+"""Measures how well a node's freezer uses and shares two cores, and bills for them."""
 
 from __future__ import annotations
 
@@ -24,6 +24,14 @@ CORE_POWER_W: Final = 5
 RUNS: Final = 5
 SPEED_MIN: Final = 0.95
 
+Bidders = tuple[tuple[int, float], ...]
+"""The cores and the bid of each job. No cores means a Wasm module."""
+SHARES: Final[tuple[tuple[str, str, Bidders], ...]] = (
+    ("equal", "three equal commands", ((1, 2), (1, 2), (1, 2))),
+    ("unequal", "a two-core command and two others", ((2, 2.4), (1, 2), (1, 1.8))),
+    ("modules", "a two-core command and two modules", ((2, 2), (0, 1.8), (0, 2))),
+)
+
 TIMER: Final = """
 import os, resource, sys, time
 os.environ["OPENBLAS_NUM_THREADS"] = "2"
@@ -41,21 +49,34 @@ matrix = numpy.ones((1000, 1000))
 for _ in range(int(sys.argv[1])):
     matrix @ matrix
 """
-PER_CPU_SPIN: Final = """
-import collections, ctypes, json, os, sys, time
-start, end = map(float, sys.argv[1:])
-child, getcpu, used = os.fork(), ctypes.CDLL(None).sched_getcpu, collections.Counter()
-last = time.thread_time()
+SPIN: Final = """
+import os, sys, time
+start, end, processes = map(float, sys.argv[1:])
+child, before = processes > 1 and os.fork(), 0
 while (now := time.monotonic()) < end:
-    sum(range(2000))
-    previous, last = last, time.thread_time()
-    if now >= start:
-        used[getcpu()] += last - previous
+    if now < start:
+        before = time.process_time()
 if child:
     os.wait()
-print(json.dumps(used), flush=True)
+print(time.process_time() - before, flush=True)
 """
-"""Spins in two processes, which print their CPU seconds per CPU within a time window."""
+"""Spins in one or two processes, which print their CPU seconds within a time window."""
+PHASES: Final = """
+import random, sys, time
+start, seed, work_s, phase_s = map(float, sys.argv[1:])
+draw = random.Random(seed).uniform
+time.sleep(max(0, start - time.monotonic()))
+end_s = time.process_time() + work_s
+while (now_s := time.process_time()) < end_s:
+    until_s = min(end_s, now_s + draw(0, 2 * phase_s))
+    while time.process_time() < until_s:
+        sum(range(1000))
+    time.sleep(draw(0, phase_s))
+print(time.monotonic() - start, flush=True)
+"""
+"""Alternately computes and sleeps from a common start, and prints when it has finished."""
+WORK_S: Final = (1.6, 0.3, 1.2, 0.2, 0.8, 0.4)
+"""The CPU time of each job in the makespan benchmark."""
 
 
 def write_c_project(directory: Path, objects: int) -> None:
@@ -100,39 +121,77 @@ def measure_speed(node: SyncNode, directory: Path, *, is_short: bool) -> None:
         emit(f"multicore_bill_{key}", max(errors), "%", what=what, target=2)
 
 
-def measure_shares(node: SyncNode, kind: str, bids: tuple[float, ...], seconds: float) -> None:
-    """Runs a two-core command that bids 2 against one competitor per core."""
-    note(f"multicore: shares against a {kind} on each core, bids {bids}")
-    target = "samples:spin.wasm" if kind == "module" else ["sh", "-c", "while :; do :; done"]
-    rivals = [node.submit(target, funds="1 kJ", bid=bid) for bid in bids[: len(CPUS)]]
+def measure_makespan(node: SyncNode, phase_ms: int, *, is_short: bool) -> None:
+    """Alternates runs of jobs of uneven length on the node with runs under Linux's scheduler."""
+    note(f"multicore: makespan with phases of {phase_ms} ms")
+
+    def commands() -> list[list[str]]:
+        start, scale = time.monotonic() + 0.5, 0.02 if is_short else 1
+        return [
+            [
+                sys.executable,
+                "-IS",
+                "-c",
+                PHASES,
+                *map(str, (start, seed, s * scale, phase_ms / 1e3)),
+            ]
+            for seed, s in enumerate(WORK_S)
+        ]
+
+    bare: list[float] = []
+    ours: list[float] = []
+    for _ in range(1 if is_short else RUNS):
+        processes = [subprocess.Popen(argv, stdout=subprocess.PIPE) for argv in commands()]
+        bare.append(max(float(process.communicate()[0]) for process in processes))
+        jobs = [node.submit(argv, funds="1 kJ") for argv in commands()]
+        for job in jobs:
+            job.wait()
+        ours.append(max(float(line) for job in jobs for line in job.logs()))
+    emit(
+        f"multicore_makespan_{phase_ms}",
+        median(ours),
+        "s",
+        what=f"makespan of {len(WORK_S)} uneven jobs that compute {phase_ms} ms between sleeps",
+        times_peer=1.1,
+        peer="Linux's scheduler",
+        peer_value=median(bare),
+    )
+
+
+def measure_shares(node: SyncNode, key: str, row: str, bidders: Bidders, seconds: float) -> None:
+    """Runs busy bidders, none of which is entitled to more cores than it can use."""
+    note(f"multicore: shares of {row}")
     start = time.monotonic() + min(1, seconds)
-    argv = [sys.executable, "-I", "-c", PER_CPU_SPIN, str(start), str(start + seconds)]
-    job = node.submit(argv, cores=len(CPUS), funds="1 kJ", bid=2.0)
+    window = str(start), str(start + seconds)
+    spin = [sys.executable, "-IS", "-c", SPIN, *window]
+    jobs = [
+        node.submit([*spin, str(cores)], cores=cores, funds="1 kJ", bid=bid)
+        if cores
+        else node.submit("samples:spin.wasm", funds="1 kJ", bid=bid)
+        for cores, bid in bidders
+    ]
     time.sleep(max(0, start - time.monotonic()))
-    before = {process.name: process for process in node.processes()}
+    before = {process.name: process.energy_uj for process in node.processes()}
     time.sleep(seconds)
-    after = {process.name: process for process in node.processes()}
-    used = [json.loads(line) for line in job.logs()]
-    # A new node fills its cores in order.
-    for cpu, rival, bid in zip(CPUS, rivals, bids, strict=False):
-        first, last = before[rival.name], after[rival.name]
-        rival_s = (last.energy_uj - first.energy_uj) / 1e6 / CORE_POWER_W
-        job_s = sum(worker.get(str(cpu), 0) for worker in used)
-        share = job_s / max(1e-9, job_s + rival_s)
-        expected = 1 / (1 + (bid / 2) ** (1 << TEMPERATURE_LOG2_DEFAULT))
-        emit(
-            f"multicore_share_{kind}_{bid:g}",
-            100 * abs(share - expected) / min(expected, 1 - expected),
-            "%",
-            what="deviation of a core's smaller share from theory",
-            row=f"bidding 2 against a {kind} that bids {bid:g}",
-            target=10,
-            more={
-                "share": round(share, 4),
-                "expected": round(expected, 4),
-                "utilisation": round((job_s + rival_s) / seconds, 4),
-            },
-        )
+    after = {process.name: process.energy_uj for process in node.processes(ended=True)}
+    used_s = [
+        sum(map(float, job.logs()))
+        if cores
+        else (after[job.name] - before[job.name]) / 1e6 / CORE_POWER_W
+        for job, (cores, _) in zip(jobs, bidders, strict=True)
+    ]
+    rates = [bid ** (1 << TEMPERATURE_LOG2_DEFAULT) for _, bid in bidders]
+    total_s = max(1e-9, sum(used_s))
+    ratios = [s / total_s / (rate / sum(rates)) for s, rate in zip(used_s, rates, strict=True)]
+    emit(
+        f"multicore_share_{key}",
+        100 * (max(ratios) - min(ratios)),
+        "%",
+        what="spread of CPU time relative to each bidder's share in theory",
+        row=row,
+        target=10,
+        more={"utilisation": round(total_s / seconds / len(CPUS), 4)},
+    )
 
 
 def main() -> None:
@@ -144,9 +203,11 @@ def main() -> None:
         options = [str(config), "--budget", "1 MJ"]
         with LocalNode(options) as node:
             measure_speed(node, Path(directory), is_short=is_short)
-        for kind, bids in (("command", (2.0, 2.2)), ("module", (1.8, 2.0))):
+            for phase_ms in (100,) if is_short else (100, 10):
+                measure_makespan(node, phase_ms, is_short=is_short)
+        for key, row, bidders in SHARES:
             with LocalNode(options) as node:
-                measure_shares(node, kind, bids, 0.3 if is_short else 8)
+                measure_shares(node, key, row, bidders, 0.3 if is_short else 8)
 
 
 if __name__ == "__main__":

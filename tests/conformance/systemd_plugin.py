@@ -39,7 +39,6 @@ NODE_SCENARIOS_WITHOUT_A_MODE = (
 EXCLUSIONS = {
     "[signals": "the kernel scheduler requires cgroups",
     "::test_outbid_job_loses_only_the_contested_core": "only the freezer narrows a job's affinity",
-    "::test_crash_of_either_cell_loses_the_job[default-1]": "only the first cell holds the job",
     "::test_confined_job_has_a_default_memory_limit": "needs a host without a memory controller",
 }
 """Reasons for not running a node scenario, by part of its ID."""

@@ -19,7 +19,7 @@ from conformance.modes import DAEMON_MODES
 from conformance.result import METERING_TOLERANCE, PREEMPTION_CPU_NS, UNJOURNALED_CPU_NS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError
-from support.program import await_true, cells_of, report_of
+from support.program import await_true, cells_of, command_cell_of, report_of
 
 CPUS = len(os.sched_getaffinity(0))
 needs_two_cores = pytest.mark.skipif(CPUS < 2, reason="requires two CPU cores")
@@ -221,19 +221,30 @@ class TestOnNode:
         run.await_resumed()
         assert run.kill().outcome == "killed"
 
-    @pytest.mark.parametrize("cell", [0, 1])
-    def test_crash_of_either_cell_loses_the_job(self, node, tmp_path, cell):
+    def test_job_outlives_a_per_core_cell_but_not_the_command_cell(self, node, tmp_path):
         run = EndlessJob(node, tmp_path, funds="1 kJ")
-        await_true("the job is billed", lambda: run.status().energy_uj > 0)
-        cpu, daemon = sorted(os.sched_getaffinity(0))[cell], node.process.pid
-
-        def workers():
-            children = Path(f"/proc/{daemon}/task/{daemon}/children").read_text().split()
-            return [pid for pid in map(int, children) if os.sched_getaffinity(pid) == {cpu}]
-
-        await_true("the worker is pinned", workers)
-        (worker,) = workers()
-        os.kill(worker, signal.SIGKILL)
+        crashed = cells_of(node.process.pid)[0]
+        os.kill(crashed, signal.SIGKILL)
+        await_true("it is replaced", lambda: len({*cells_of(node.process.pid)} - {crashed}) == 2)
+        before_uj = run.status().energy_uj
+        await_true("the job is still billed", lambda: run.status().energy_uj > before_uj)
+        os.kill(command_cell_of(node.process.pid), signal.SIGKILL)
         record = run.finish()
         assert record.outcome == "lost"
-        assert f"cell {cell}" in record.reason
+        assert "cell 2" in record.reason
+
+    def test_jobs_move_to_the_core_that_others_have_left(self, node):
+        with maxwell.connect_sync(node.state) as client:
+            spin = ["sh", "-c", "echo $$; while :; do :; done"]
+            jobs = [client.submit(spin, funds="1 kJ") for _ in range(4)]
+            # Jobs start on each core in turn, so the first and the third start together.
+            for job in jobs[1::2]:
+                job.kill()
+                job.wait()
+            pids = [int(next(iter(job.logs()))) for job in jobs[::2]]
+            await_true(
+                "each has a core", lambda: len(set().union(*map(os.sched_getaffinity, pids))) == 2
+            )
+            for job in jobs[::2]:
+                job.kill()
+                assert job.wait().outcome == "killed"

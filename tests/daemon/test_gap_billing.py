@@ -19,7 +19,7 @@ from daemon.daemon_process import DaemonProcess
 from maxwell.audit.run import audit_folder
 from maxwell.executor.cgroups import PREFIX
 from maxwell.executor.process_tree import parent_pid
-from support.program import await_true, cells_of, is_running
+from support.program import await_true, command_cell_of, is_running
 
 pytestmark = pytest.mark.native
 
@@ -58,7 +58,7 @@ def open_gap(daemon: DaemonProcess, directory: Path) -> dict[str, int]:
         "the job is idle and billed",
         lambda: (info := job.info()).state == "blocked" and info.energy_uj >= cpu_ns // NS_PER_UJ,
     )
-    (cell,) = cells_of(daemon.pid)
+    cell = command_cell_of(daemon.pid)
     os.kill(cell, signal.SIGSTOP)
     os.kill(pid, signal.SIGUSR1)
     await_true("the job has used CPU time", (directory / "done").exists)

@@ -16,7 +16,7 @@ from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
 from support.guests import REPOSITORY
-from support.program import await_true, children_of, read_cmdline
+from support.program import await_true, cells_of, children_of, read_cmdline
 
 pytestmark = pytest.mark.native
 
@@ -85,7 +85,7 @@ def test_cell_crash_honours_restart_policy(node: SyncNode) -> None:
         return {p.state for p in node.processes()} <= {"ready", "running"}
 
     await_true("both run", run)
-    os.kill(cell_of(node), signal.SIGKILL)
+    os.kill(cells_of(engine_of(node))[0], signal.SIGKILL)
 
     def is_back() -> bool:
         return [(p.name, p.restarts) for p in node.processes()] == [("kept", 1)]
@@ -105,14 +105,6 @@ def engine_of(node: SyncNode) -> int:
     card = read_connection_info(Path(node.info().state))
     assert card is not None
     return card.pid
-
-
-def cell_of(node: SyncNode) -> int:
-    """Returns the PID of the node's only cell."""
-    (cell,) = [
-        p for p in descendants(engine_of(node)) if b"maxwell.engine.cells.main" in read_cmdline(p)
-    ]
-    return cell
 
 
 @pytest.mark.parametrize("is_module", [True, False])

@@ -28,7 +28,7 @@ from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import HostPaths
 from maxwell.engine.kernel.capabilities import CAP_BPF, CAP_PERFMON, PR_CAP_AMBIENT
 from maxwell.executor.process_tree import parent_pid
-from support.program import await_true, cells_of, children_of, maxwell
+from support.program import await_true, cells_of, children_of, command_cell_of, maxwell
 
 require_outer_guest()
 
@@ -267,10 +267,10 @@ class TestRunningNode:
 
     def test_only_the_daemon_holds_the_link(self, node: Node) -> None:
         job = Job(node, "idle", "exec sleep 600")
-        (cell,) = cells_of(node.pid)
+        cells = {*cells_of(node.pid), command_cell_of(node.pid)}
         assert "bpf_link" in bpf_descriptors(node.pid)
-        assert bpf_descriptors(cell) == {"bpf-map"}
-        others = descendants(node.pid) - {cell}
+        assert all(bpf_descriptors(cell) == {"bpf-map"} for cell in cells)
+        others = descendants(node.pid) - cells
         assert others >= set(job.pids())
         assert not any(map(bpf_descriptors, others))
 
@@ -352,7 +352,7 @@ def test_ejection_falls_back_to_the_freezer(tmp_path: Path) -> None:
         assert "freezer (Linux ejected the kernel scheduler: " in status
         assert "maxwell_scheduler_ejections_total 1" in node.metrics()
         # A replacement cell also uses the freezer.
-        os.kill(cells_of(node.pid)[0], signal.SIGKILL)
+        os.kill(command_cell_of(node.pid), signal.SIGKILL)
         assert late.process.wait().outcome == "lost"
         ended = node.submit(["sh", "-c", IGNORE_TERM + SPIN], "after", funds="300 mJ").wait()
         assert ended.outcome == "bankrupt"
@@ -368,7 +368,7 @@ def test_cell_crash_bills_its_jobs_and_keeps_the_scheduler(tmp_path: Path) -> No
         job = Job(node, "job", SPIN, bid=2)
         job.await_progress(500_000)
         used_us = job.used_us()
-        os.kill(cells_of(node.pid)[0], signal.SIGKILL)
+        os.kill(command_cell_of(node.pid), signal.SIGKILL)
         ended = job.process.wait()
         assert (ended.outcome, ended.energy_uj >= used_us) == ("lost", True)
         wait_until("its cgroup is removed", lambda: not job.cgroup.exists())
@@ -396,7 +396,7 @@ def test_daemon_crash_gives_no_free_time(tmp_path: Path, victims: str) -> None:
         job.await_progress(500_000)
         supervisor = parent_pid(min(job.pids()))
         pids = {"supervisor": supervisor, "fork_server": parent_pid(supervisor)}
-        pids |= {"cell": cells_of(node.pid)[0], "daemon": node.pid}
+        pids |= {"cell": command_cell_of(node.pid), "daemon": node.pid}
         used_us = job.used_us()
         for number in (signal.SIGSTOP, signal.SIGKILL):  # No victim may react to another's death.
             for name in victims.split("+"):

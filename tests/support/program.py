@@ -121,9 +121,16 @@ def read_cmdline(pid: int) -> bytes:
     return b""
 
 
-def cells_of(pid: int) -> list[int]:
-    """Returns the PIDs of the cells started by process `pid`."""
-    return children_of(pid, b"maxwell.engine.cells.main")
+def cells_of(pid: int, role: bytes = b"guests") -> list[int]:
+    """Returns the PIDs of the per-core cells started by process `pid`."""
+    cells = children_of(pid, b"maxwell.engine.cells.main")
+    return [cell for cell in cells if read_cmdline(cell).endswith(role + b"\0")]
+
+
+def command_cell_of(pid: int) -> int:
+    """Returns the PID of the command cell started by process `pid`."""
+    (cell,) = cells_of(pid, b"commands")
+    return cell
 
 
 def is_running(pid: int) -> bool:

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::bpf_maps::MapsConfig;
+use crate::core_table::CoreConfig;
 use crate::energy::EnergyModel;
 use crate::inference::InferencePolicy;
 use crate::outbound_requests::RequestPolicy;
@@ -60,6 +61,26 @@ pub struct CellConfig {
     /// Set if the node uses the BPF scheduler.
     #[serde(default)]
     pub kernel: Option<KernelSchedulerConfig>,
+    /// Set if the node can run commands.
+    #[serde(default)]
+    pub market: Option<MarketConfig>,
+}
+
+impl CellConfig {
+    /// Returns whether this is the cell that schedules commands, which follows the per-core cells.
+    #[must_use]
+    pub fn is_command_cell(&self) -> bool {
+        self.market.as_ref().is_some_and(|market| self.cell as usize >= market.cores.len())
+    }
+}
+
+/// The cores that commands and Wasm guests compete for.
+#[derive(Clone, Debug, Deserialize)]
+pub struct MarketConfig {
+    /// The file that the cells share, which the parent allocates and fills with zeros.
+    pub path: PathBuf,
+    /// The core of each per-core cell.
+    pub cores: Vec<CoreConfig>,
 }
 
 /// A cell's access to the BPF scheduler.

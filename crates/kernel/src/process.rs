@@ -176,7 +176,7 @@ impl Process {
         process
     }
 
-    /// Creates the entry for a frozen process tree.
+    /// Creates the entry for a process tree.
     #[must_use]
     pub fn tree(
         spawn: &Spawn,
@@ -240,22 +240,22 @@ impl Process {
         self.state == ProcessState::Exited
     }
 
-    /// Returns this cell's rank in the core group of a multi-core tree.
+    /// Returns whether the process is a tree that has won more CPU time than it can use.
     #[must_use]
-    pub fn core_rank(&self) -> Option<usize> {
-        self.tree.as_ref()?.rank()
+    pub fn is_saturated(&self) -> bool {
+        self.tree.as_ref().is_some_and(|tree| tree.claim.is_saturated)
+    }
+
+    /// Returns the process's position in its account's run queue. The lowest runs first.
+    #[must_use]
+    pub fn queue_key(&self) -> u64 {
+        if self.is_saturated() { u64::MAX } else { self.meters.energy_uj }
     }
 
     /// Returns the process's state in the BPF scheduler, if that schedules it.
     #[must_use]
     pub fn kernel_job(&self) -> Option<&KernelJob> {
         self.tree.as_ref()?.kernel_job.as_deref()
-    }
-
-    /// Returns whether another cell holds this process's purse and slot.
-    #[must_use]
-    pub fn is_secondary(&self) -> bool {
-        self.core_rank().is_some_and(|rank| rank > 0)
     }
 
     /// Builds the record to publish in the process's shared-memory slot.

@@ -4,14 +4,13 @@
 //! CPU time that Linux reports. The parent handles its startup, output and termination.
 
 mod affinity;
-mod core_group;
+mod core_claim;
 mod freezer;
 mod kernel_job;
 
 use serde::Deserialize;
 
-pub use affinity::Demand;
-pub use core_group::{CoreGroup, CoreGroupConfig, CoreState, GroupState};
+pub use core_claim::CoreClaim;
 use freezer::Freezer;
 pub use freezer::FreezerConfig;
 pub use kernel_job::{KernelJob, credits_to_cost};
@@ -30,9 +29,10 @@ pub struct ProcessTreeConfig {
     pub hold: FreezerConfig,
     /// Energy of a busy core, pJ per ns.
     pub core_pj_per_ns: u64,
-    /// Set if the tree bids for several cores.
-    #[serde(default)]
-    pub group: Option<CoreGroupConfig>,
+    /// How many cores the tree may use at once.
+    pub cores: usize,
+    /// The cores that it was started on, by the number of their cell.
+    pub affinity: Vec<usize>,
     /// Whether the tree pays the erasure tax.
     #[serde(default)]
     pub erasure_tax: bool,
@@ -54,20 +54,15 @@ pub struct TreeErasure {
 #[derive(Debug)]
 pub struct ProcessTree {
     freezer: Freezer,
-    group: Option<Box<CoreGroup>>,
+    /// The cores that the tree wants and holds.
+    pub claim: Box<CoreClaim>,
     core_pj_per_ns: u64,
     /// Cumulative CPU time at the last sample, in ns.
     sampled_ns: u64,
     /// Cumulative CPU time already charged, in ns.
     charged_ns: u64,
-    /// Whether any thread was active at the last sample, if known.
-    is_busy: Option<bool>,
-    /// Current polling interval while the tree is idle, in ns.
-    pub idle_poll_ns: u64,
-    /// Whether the tree's first burst has started.
+    /// Whether the tree has ever been given a core.
     pub has_started: bool,
-    /// Whether the tree is frozen because the node's lease expired.
-    pub is_lease_paused: bool,
     /// Whether the tree pays the erasure tax.
     pub is_taxed: bool,
     /// Erasure tax that is accrued but not yet paid, in credits.
@@ -79,28 +74,27 @@ pub struct ProcessTree {
 }
 
 impl ProcessTree {
-    /// Attaches to a process tree. A single-core tree is frozen until its first burst.
+    /// Attaches to a running process tree.
     #[must_use]
-    pub fn new(config: ProcessTreeConfig, group: Option<CoreGroup>) -> Self {
-        let tree = Self {
+    pub fn new(config: ProcessTreeConfig, now_ns: u64) -> Self {
+        Self {
             freezer: Freezer::new(config.hold),
-            group: group.map(Box::new),
+            claim: Box::new(CoreClaim::new(config.cores, config.affinity, now_ns)),
             core_pj_per_ns: config.core_pj_per_ns,
             sampled_ns: 0,
             charged_ns: 0,
-            is_busy: None,
-            idle_poll_ns: 0,
             has_started: false,
-            is_lease_paused: false,
             is_taxed: config.erasure_tax,
             tax_due_credits: 0,
             held_bytes: 0,
             kernel_job: None,
-        };
-        if tree.group.is_none() {
-            tree.set_running(false);
         }
-        tree
+    }
+
+    /// Returns how many cores the tree may use at once.
+    #[must_use]
+    pub fn core_count(&self) -> u64 {
+        self.claim.limit as u64
     }
 
     /// Energy of a busy core, pJ per ns.
@@ -114,22 +108,15 @@ impl ProcessTree {
         self.core_pj_per_ns = core_pj_per_ns;
     }
 
-    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes. A
-    /// multi-core tree is thawed only by granting it a core.
+    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes.
     pub fn set_running(&self, running: bool) {
-        if self.group.is_none() {
-            self.freezer.set_running(running);
-        } else if !running {
-            self.update_group(|state, _| state.revoke_all());
-        }
+        self.freezer.set_running(running);
     }
 
     /// Samples the tree and returns its uncharged CPU time, in ns. After a failed read, a later
     /// sample picks up the usage.
     pub fn sample(&mut self) -> u64 {
-        let sample = self.freezer.sample();
-        self.is_busy = sample.is_busy;
-        self.record_cpu_ns(sample.cpu_ns.unwrap_or(0));
+        self.record_cpu_ns(self.read_cpu_ns().unwrap_or(0));
         self.sampled_ns - self.charged_ns
     }
 
@@ -146,36 +133,12 @@ impl ProcessTree {
     /// Returns the tree's cumulative CPU time in ns, without recording it.
     #[must_use]
     pub fn read_cpu_ns(&self) -> Option<u64> {
-        self.freezer.sample().cpu_ns
+        self.freezer.cpu_ns()
     }
 
     /// Marks CPU time that the BPF scheduler measured as charged.
     pub fn mark_charged(&mut self, ns: u64) {
         self.charged_ns += ns;
         self.record_cpu_ns(self.charged_ns);
-    }
-
-    /// Returns a multi-core tree's CPU time since the last call, given its cumulative `cpu_ns`.
-    pub fn take_group_usage_ns(&mut self, cpu_ns: u64) -> u64 {
-        self.record_cpu_ns(cpu_ns);
-        self.take_used_ns()
-    }
-
-    /// Returns whether CPU time resolution is much finer than a burst. Without cgroups it is one
-    /// clock tick.
-    #[must_use]
-    pub fn is_exact(&self) -> bool {
-        self.is_busy.is_none()
-    }
-
-    /// Returns whether the tree was idle at the last sample. With cgroups, that means `used_ns <
-    /// least_ns` and no runnable thread.
-    #[must_use]
-    pub fn is_idle(&self, used_ns: u64, min_ns: u64) -> bool {
-        match self.is_busy {
-            Some(busy) => !busy,
-            // Under contention, a tree may be runnable and still get little CPU time.
-            None => used_ns < min_ns && !self.freezer.has_runnable_thread(),
-        }
     }
 }

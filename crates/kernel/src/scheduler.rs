@@ -1,4 +1,7 @@
-//! The cell: a scheduler loop that auctions time slices of one core and bills each slice.
+//! The cell: a scheduler loop that auctions CPU time and bills it.
+//!
+//! Each core has a cell that runs Wasm guests. One more, the command cell, runs none: it allocates
+//! all cores to native process trees (`core_market`).
 //!
 //! Each iteration handles, in order: expired timers, control messages, the end of the epoch, the
 //! auction, one slice and its settlement. Scheduling reads time only through `Clock`, and in
@@ -8,13 +11,14 @@
 //! Estimated overhead per iteration: two clock reads 50 ns, auction 30–60 ns, ten polls 1 µs,
 //! settlement and bid 100 ns, publication 40 ns. That is 1.3 µs per 100 µs slice.
 
+mod core_market;
 mod epoch;
 mod exit;
+mod guest_bid;
 mod kernel_jobs;
 mod kernel_scheduler;
 mod lease;
 mod lifecycle;
-mod multicore;
 mod slice;
 mod spawn;
 mod stdio;
@@ -22,8 +26,9 @@ mod stdio;
 mod tests;
 mod throttle;
 mod timed_slice;
+mod tree_billing;
 mod tree_erasure;
-mod tree_scheduling;
+mod tree_polling;
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
@@ -44,14 +49,17 @@ use crate::guest::GuestState;
 use crate::host_calls;
 use crate::predictions::stream::SymbolStream;
 use crate::preemption::Preemptor;
-use crate::process::{FIRST_SLICE_NS, PreparedModule, Process, ProcessState};
+use crate::process::{PreparedModule, Process, ProcessState};
 use crate::shared_counters::Slots;
 use crate::shared_state::CellShared;
 use crate::timer_wheel::{Timer, TimerWheel};
 use crate::wasmtime_config::{EngineOptions, Metering, engine};
+use core_market::CoreMarket;
+use guest_bid::GuestBid;
 use kernel_scheduler::KernelScheduler;
 use stdio::StdioState;
 use throttle::Throttle;
+use tree_polling::PollPacing;
 
 /// Interval at which a busy cell polls its control socket, in ns.
 const CONTROL_POLL_NS: u64 = 1_000_000;
@@ -65,7 +73,7 @@ mod timer_kind {
     pub(super) const DEADLINE: u8 = 2;
 }
 
-/// Scheduler state for one core.
+/// Scheduler state of one cell.
 pub struct Cell {
     config: CellConfig,
     clock: Clock,
@@ -91,10 +99,9 @@ pub struct Cell {
     free: Vec<usize>,
     by_pid: HashMap<u32, usize>,
     alive: Vec<usize>,
-    /// Process trees that also bid on other cells.
-    multicore: Vec<usize>,
-    /// Multi-core trees that keep this core until the cell runs another process or goes idle.
-    revocable: Vec<usize>,
+    market: CoreMarket,
+    /// Set in a per-core cell whose node can run commands.
+    guest_bid: Option<GuestBid>,
     /// Number of runnable processes that may be running a short task.
     short_tasks: usize,
     /// Processes that made host calls since the last epoch and may have queued events or output.
@@ -106,16 +113,12 @@ pub struct Cell {
     timers_max: usize,
     /// Whether the node's cluster lease had expired at the last check.
     lease_expired: bool,
-    /// Earliest time for the next poll of an idle process tree. Limits polling overhead.
-    next_tree_poll_ns: u64,
+    poll_pacing: PollPacing,
     slots: Slots,
     socket: ControlSocket,
     events: Vec<CellEvent>,
     totals: Totals,
     epoch_price: PriceMean,
-    /// Moving average of slice duration, in ns. Under counted metering, a process tree earns this
-    /// much CPU time per auction win.
-    mean_slice_ns: u64,
     epoch: u64,
     next_epoch_ns: u64,
     next_control_ns: u64,
@@ -219,6 +222,9 @@ fn first_frame(socket: &mut ControlSocket) -> Result<Option<CellConfig>> {
 impl Cell {
     fn new(config: CellConfig, socket: ControlSocket) -> Result<Self> {
         pin(config.core);
+        if config.is_command_cell() {
+            request_prompt_wakeups();
+        }
         let guests_max = Some(config.guests_max.max(1));
         let metering = if config.timed { Metering::Timed } else { Metering::Fuel };
         let engine = engine(EngineOptions { metering, guests_max, cache: None })?;
@@ -244,7 +250,7 @@ impl Cell {
             config.start_monotonic_ns.map_or(0, |at| monotonic_ns().saturating_sub(at));
         let start_ns = config.start_ns.saturating_add(elapsed_ns);
         let totals = Totals { baseline_ns: start_ns, ..totals };
-        Ok(Self {
+        let mut cell = Self {
             clock: Clock::new(config.deterministic, start_ns),
             shared: Arc::new(CellShared::new(virtual_rate, config.reserve_ppm)),
             engine,
@@ -262,8 +268,8 @@ impl Cell {
             free: Vec::new(),
             by_pid: HashMap::new(),
             alive: Vec::new(),
-            multicore: Vec::new(),
-            revocable: Vec::new(),
+            market: CoreMarket::new(&config)?,
+            guest_bid: GuestBid::connect(&config)?,
             short_tasks: 0,
             callers: Vec::new(),
             stdio: StdioState::default(),
@@ -271,13 +277,12 @@ impl Cell {
             wheel: TimerWheel::new(start_ns),
             timers_max: TIMERS_MIN,
             lease_expired: false,
-            next_tree_poll_ns: 0,
+            poll_pacing: PollPacing::default(),
             slots,
             socket,
             events: Vec::new(),
             totals,
             epoch_price: PriceMean::default(),
-            mean_slice_ns: FIRST_SLICE_NS,
             epoch: 0,
             next_epoch_ns: start_ns.saturating_add(config.epoch_ns),
             next_control_ns: 0,
@@ -285,7 +290,9 @@ impl Cell {
             stopping: None,
             expired: Vec::new(),
             config,
-        })
+        };
+        cell.register_guest_bidders()?;
+        Ok(cell)
     }
 
     /// Notifies the parent that the cell is ready. In deterministic mode the first barrier follows.
@@ -315,16 +322,25 @@ impl Cell {
             self.poll_kernel_scheduler(now)?;
             if now >= self.next_epoch_ns {
                 self.refill_thermal_quota()?;
-                self.settle_all_multicore(now)?;
                 self.end_epoch(now)?;
                 // Handle the parent's reply first, so that no slice runs after a stop.
                 continue;
             }
-            let decision = if self.kernel.is_some() && self.auction.racing_len() > 0 {
+            if self.config.is_command_cell() {
+                if now >= self.market.next_ns {
+                    self.allocate_cores(self.clock.now_ns())?;
+                }
+                self.idle_wait();
+                continue;
+            }
+            let decision = if self.auction.racing_len() == 0 {
+                None
+            } else if self.kernel.is_some() {
                 let Some(decision) = self.decide_with_kernel_scheduler(now) else { continue };
                 Some(decision)
             } else {
-                self.auction.decide()
+                let Some(decision) = self.decide_beside_commands(now) else { continue };
+                Some(decision)
             };
             match decision {
                 Some(decision) => match self.expired_winner(&decision) {
@@ -338,12 +354,19 @@ impl Cell {
 
     /// Sleeps until the next timer, message or end of epoch. Called when no bid is eligible.
     fn idle_wait(&mut self) {
-        self.revoke_core();
-        // Report the last exit now, so the parent can finish without waiting for the epoch to end.
-        if self.alive.is_empty() && !self.events.is_empty() && !self.clock.is_virtual() {
+        if let Some(bid) = &mut self.guest_bid {
+            bid.withdraw();
+        }
+        // Report exits now, so that the parent can finish or start the next job without waiting for
+        // the epoch to end.
+        let is_awaited = self.alive.is_empty()
+            || (self.config.is_command_cell()
+                && self.events.iter().any(|event| matches!(event, CellEvent::Died { .. })));
+        if is_awaited && !self.events.is_empty() && !self.clock.is_virtual() {
             self.send_partial_report();
         }
         let until = self.prepare_kernel_idle().min(self.wheel.next_ns()).min(self.next_epoch_ns);
+        let until = until.min(self.market.next_ns);
         self.wait_as_idle(|cell, now| {
             let wait = until.saturating_sub(now);
             if cell.clock.is_virtual() {
@@ -532,7 +555,8 @@ impl Cell {
     /// Submits an account's current bid, or withdraws it if the account has no runnable process.
     fn refresh_bid(&mut self, account: usize) -> Result<()> {
         let bidder = self.accounts[account].bidder;
-        let Some(head) = self.accounts[account].head() else {
+        let head = self.accounts[account].head();
+        let Some(head) = head.filter(|&head| !self.processes[head].is_saturated()) else {
             return self.auction.sleep(bidder).map_err(bug);
         };
         let floor_ppm = self.auction.floor_ppm(bidder).map_err(bug)?;
@@ -572,9 +596,7 @@ impl Cell {
 
     fn publish(&self, index: usize) {
         let process = &self.processes[index];
-        if !process.is_secondary() {
-            self.slots.publish(process.slot, &process.record());
-        }
+        self.slots.publish(process.slot, &process.record());
     }
 
     fn cpu_ns(&self) -> u64 {
@@ -646,4 +668,24 @@ fn pin(core: Option<usize>) {
         set.set(core);
         let _ = rustix::thread::sched_setaffinity(None, &set);
     }
+}
+
+/// Asks Linux for a short time slice, with which the calling thread preempts busy commands when it
+/// wakes. Kernels before 6.12 ignore the request.
+#[allow(unsafe_code)]
+fn request_prompt_wakeups() {
+    const KEEP_POLICY: u64 = 0x08;
+    let attributes = libc::sched_attr {
+        size: u32::try_from(size_of::<libc::sched_attr>()).unwrap_or(0),
+        sched_policy: 0,
+        sched_flags: KEEP_POLICY,
+        sched_nice: rustix::process::getpriority_process(None).unwrap_or(0),
+        sched_priority: 0,
+        sched_runtime: 100_000,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: Linux only reads `attributes`, which outlives the call and states its own size.
+    // JUSTIFICATION: neither rustix nor libc wraps `sched_setattr`.
+    unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
 }

@@ -44,6 +44,12 @@ impl SliceBudget {
         self.balance_ns = self.balance_ns.saturating_sub(signed(ns)).min(signed(left_ns_max));
     }
 
+    /// Returns whether anything was won since the mean price was last taken.
+    #[must_use]
+    pub fn has_new_wins(&self) -> bool {
+        self.priced_ns > 0
+    }
+
     /// Returns the time-weighted mean price of the wins since the last call, in ppm.
     pub fn take_price_ppm(&mut self) -> u64 {
         let mean = self.ppm_ns.checked_div(u128::from(self.priced_ns)).unwrap_or(0);

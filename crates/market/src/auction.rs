@@ -7,6 +7,7 @@ mod tests;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::bid_levels::level_floor;
 use crate::bidder::{BidRequest, Bidder, BidderId, Clock, Prices, QuantizedBid};
 use crate::decision::Decision;
 use crate::error::AuctionError;
@@ -227,6 +228,25 @@ impl Auction {
         self.update_bidder(index, |bidder| bidder.set_bid(quantized));
         self.statistics.bids_below_floor += u64::from(!quantized.meets_floor());
         Ok(self.bidders[index as usize].effective_ppm)
+    }
+
+    /// Bids for all bidders of another auction together, given their [`crate::Quote::combined`]
+    /// `log_rate`. The rate is rounded to the nearest bid on the grid, which may exceed the cap or
+    /// miss the floor. The bid lasts until the next change of the reserve, rho or its quality.
+    ///
+    /// # Errors
+    /// [`AuctionError::UnknownBidder`].
+    pub fn bid_combined(&mut self, id: BidderId, log_rate: u32) -> Result<(), AuctionError> {
+        let index = self.index_of(id)?;
+        let half_step = (1 << self.temperature_log2) / 2;
+        let score = log_rate.saturating_add(half_step) >> self.temperature_log2;
+        let bidder = &self.bidders[index as usize];
+        let level = u16::try_from(score).unwrap_or(u16::MAX).saturating_sub(bidder.quality_level());
+        let level = level.min(level_floor(1 << 62));
+        if level != bidder.level() || bidder.effective_ppm == 0 {
+            self.update_bidder(index, |bidder| bidder.set_bid(QuantizedBid { level }));
+        }
+        Ok(())
     }
 
     /// Takes a bidder out of the race; it keeps its bid and its clock. Idempotent, O(log n).

@@ -25,6 +25,24 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// Returns the price as a fraction of the bid, in units of `1 / scale`. Returns 0 if the price is
+    /// the floor.
+    pub fn premium_fraction(&self, scale: u64) -> u64 {
+        if self.price_ppm <= self.floor_ppm {
+            return 0;
+        }
+        low64(u128::from(self.price_ppm) * u128::from(scale) / u128::from(self.bid_ppm))
+    }
+
+    /// Raises the price to `fraction / scale` of the bid. If all bidders of this auction also bid in
+    /// another as one, the winner had to beat that auction's losers too.
+    #[must_use]
+    pub fn with_outside_price(self, fraction: u64, scale: u64) -> Self {
+        let outside =
+            u128::from(self.bid_ppm) * u128::from(fraction.min(scale)) / u128::from(scale);
+        Self { price_ppm: self.price_ppm.max(low64(outside)), ..self }
+    }
+
     /// Temporarily packs a winner's node and residual into the price fields, so that multi-slot
     /// decisions need no extra buffer.
     pub(crate) const fn placeholder(node: Node, residual: u64) -> Self {

@@ -181,7 +181,6 @@ class AuctionEngine(Engine):
             limits=self._limits,
             config=config,
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
-            shared_dir=self._workdir.shared,
         )
         self.stats = StatsSampler(
             self,
@@ -402,6 +401,7 @@ class AuctionEngine(Engine):
             slots_path=self._workdir.slots,
             rent=(RENT_PER_PROCESS, RENT_PER_MIB),
             idle_backoff=not self._is_run,
+            core_file=self._workdir.shared / "cores" if "process" in self.drivers else None,
         )
         self.cell_pool.start(
             configs,
@@ -474,16 +474,12 @@ class AuctionEngine(Engine):
             for entry in lost
             if self.processes.slot(entry).state == 0 and entry.capabilities.movable
         ]
-        secondary = self.placement.secondary_processes(cell)
-        names = [entry.name for entry in (*lost, *secondary) if entry not in waiting]
+        names = [entry.name for entry in lost if entry not in waiting]
         now_ns = self.clock.elapsed_ns
         self.journal.event("cell_lost", now_ns, cell=cell.number, how=how, processes=names)
         failed = f"worker process (cell {cell.number}) failed"
         self.warn(f"a {failed} ({how}); the processes on it were lost")
         status = _cell_lost(f"its {failed}: {how}")
-        for entry in secondary:
-            # The cell that holds the balance is still running and must settle it.
-            self.send(entry, {**status.message("kill"), "pid": entry.pid})
         for entry in lost:
             if entry not in waiting:
                 self._end_lost(entry, status)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from typing import TYPE_CHECKING
+from collections import Counter, OrderedDict
+from typing import TYPE_CHECKING, cast
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
 from maxwell.engine.core.pending_jobs import PendingJobs
@@ -16,8 +16,6 @@ from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
     from maxwell.engine.cells.handle import Cell
@@ -30,11 +28,10 @@ if TYPE_CHECKING:
 
 
 class Placement(Subsystem):
-    """Assigns processes to cells.
+    """Assigns each Wasm guest to a per-core cell, and commands and VMs to the command cell.
 
     `horizon_uj` is the default bidding horizon: the amount of energy over which automatic bids
     spread a process's balance. If it is None, each process uses a quarter of its own funds.
-    `shared_dir` holds the state files of multi-core commands.
 
     Attributes:
         is_draining: whether the node is shutting down, so that waiting processes stay pending.
@@ -51,7 +48,6 @@ class Placement(Subsystem):
         limits: HostLimits,
         config: NodeConfig,
         horizon_uj: int | None,
-        shared_dir: Path,
     ) -> None:
         self._engine = engine
         self._processes = processes
@@ -59,9 +55,8 @@ class Placement(Subsystem):
         self._config = config
         self._horizon_uj = horizon_uj
         self._kills: list[tuple[str, ExitStatus]] = []
-        self._shared_dir = shared_dir
-        self._cells_of: dict[int, tuple[Cell, ...]] = {}
-        self._placed = [0] * config.cells
+        self._cell_of: dict[int, Cell] = {}
+        self._placed = Counter[int]()
         self._movable: dict[int, ProcessEntry] = {}
         """The placed processes that have not started, by pid."""
         self._limits = limits
@@ -111,7 +106,7 @@ class Placement(Subsystem):
                     self._reported_shortages.add(shortage)
                     self._engine.warn(f"jobs had to wait for others to exit, because of {shortage}")
 
-    def _cells_with_room(self, entry: ProcessEntry, cells: list[Cell], cores: int) -> list[Cell]:
+    def _cells_with_room(self, entry: ProcessEntry, cells: list[Cell]) -> list[Cell]:
         """Returns the cells that a process fits on. If it has to wait, queues it and returns []."""
         if not cell_descriptors(entry):
             return cells
@@ -121,7 +116,7 @@ class Placement(Subsystem):
         if not shortage:
             shortages = [self._limits.cell_shortage(entry, cell) for cell in cells]
             cells = [cell for cell, text in zip(cells, shortages, strict=True) if not text]
-            shortage = max(shortages) if len(cells) < cores else ""
+            shortage = "" if cells else max(shortages)
         if shortage:
             entry.shortage, queue[entry.number] = shortage, entry
             return []
@@ -149,16 +144,17 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Starts a process on the least loaded cells, if the host has room and it can be funded."""
+        """Starts a process on its least loaded cell, if the host has room and it can be funded."""
+        if self._engine.stopping is not None:
+            return
         cells = self._cells.open
-        if not cells or self._engine.stopping is not None:
-            return
-        usable = sum(not cell.is_abandoned for cell in self._cells)
-        cores = usable if entry.config.cores == ALL_CORES else entry.config.cores
-        if cores > usable:
-            self._fail_start(entry, f"it requires {cores} cores, but only {usable} still work")
-            return
-        if cores > len(cells):
+        if entry.capabilities.tasks:
+            cell = self._cells.command_cell
+            if cell is None or cell.is_abandoned:
+                self._fail_start(entry, "the worker process that schedules commands has failed")
+                return
+            cells = [cell] if cell.is_open else []
+        if not cells:
             return  # A crashed cell is about to be restarted.
         if status := energy_exhausted(entry):
             entry.limit_reached = True
@@ -169,7 +165,7 @@ class Placement(Subsystem):
         if balance < entry.funds_credits and self._waits_for_funds(entry):
             self._stop_waiting(entry)  # It must not hold up the jobs that can pay.
             return
-        if not (cells := self._cells_with_room(entry, cells, cores)):
+        if not (cells := self._cells_with_room(entry, cells)):
             return
         if balance < entry.funds_credits and _accepts_less(entry):
             entry.reduced_funds_uj = max(1, balance)
@@ -186,7 +182,7 @@ class Placement(Subsystem):
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         self._processes.place(entry)
-        self.send(entry, credits, *sorted(cells, key=self._load_of)[:cores])
+        self.send(entry, credits, min(cells, key=self._load_of))
         self._engine.journal.event(
             "spawned",
             self._engine.clock.elapsed_ns,
@@ -206,13 +202,8 @@ class Placement(Subsystem):
         status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
-    def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
-        """Returns the commands that run on `cell` but keep their balance on another cell."""
-        pids = self._cells.secondary_pids(cell)
-        return [entry for pid in pids if (entry := self._processes.known[pid]).is_scheduled]
-
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Releases the cells of a process that has exited or is moving to another cell."""
+        """Releases the cell of a process that has exited or is moving to another cell."""
         del slot, ending, t_ns
         self._uncount(entry)
         self._cells.unassign(entry.pid)
@@ -223,28 +214,29 @@ class Placement(Subsystem):
         self._stop_waiting(entry)
 
     def _uncount(self, entry: ProcessEntry) -> None:
-        for cell in self._cells_of.pop(entry.pid, ()):
+        if (cell := self._cell_of.pop(entry.pid, None)) is not None:
             self._placed[cell.number] -= 1
 
     def _load_of(self, cell: Cell) -> tuple[int, int]:
         placed, load = self._placed[cell.number], self._cells.loads[cell.number]
         return (load, placed) if load else (0, placed)
 
-    def send(self, entry: ProcessEntry, credits: int, *cells: Cell) -> None:
-        """Spawns a process on the cells `cells`. The first cell holds its `credits`."""
+    def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
+        """Spawns a process on `cell` with a balance of `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
-        entry.cell, self._cells_of[entry.pid] = cells[0].number, cells
-        self._limits.add(entry, cells)
+        entry.cell, self._cell_of[entry.pid] = cell.number, cell
+        self._limits.add(entry, cell)
         horizon = (
             config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
         )
         # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
-        for cell in cells:
-            self._placed[cell.number] += 1
-            self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        self._placed[cell.number] += 1
+        self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        cores = node.cells if config.cores == ALL_CORES else config.cores
+        cpus, tree_fields = self._cells.assign(cores) if entry.capabilities.tasks else ([], {})
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
@@ -264,25 +256,22 @@ class Placement(Subsystem):
             # The owner may have changed the bid while the driver was starting the process.
             bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
             message = {**common, **bid, **driver_fields, "credits": purse}
-            self._cells.spawn(entry.pid, cells[0], message)
+            if tree_fields:
+                message["tree"] = cast("Message", message["tree"]) | tree_fields
+            self._cells.spawn(entry.pid, cell, message)
 
         if entry.capabilities.movable:
             self._movable[entry.pid] = entry
         else:
             self._processes.begin(entry)  # Started processes are never migrated.
         entry.is_scheduled = False
-        try:
-            cpus = self._cells.assign(entry.pid, cells, self._shared_dir)
-        except OSError as error:
-            self._fail_start(entry, f"failed to allocate shared memory: {error.strerror}")
-            return
         self._engine.driver_of(config).start(entry, cpus, spawn)
 
     # Work stealing.
 
     def steal_work(self, idle: Cell) -> None:
         """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
-        if not self._processes.has_room:
+        if idle.runs_commands or not self._processes.has_room:
             return
         for entry in self._movable.values():
             if entry.revoking or entry.cell in {None, idle.number}:

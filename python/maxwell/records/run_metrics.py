@@ -215,7 +215,7 @@ def exit_event_fields(process: ProcessRecord) -> dict[str, object]:
 
 
 class CellRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """CPU and idle time of one cell, the worker process that schedules a core."""
+    """CPU and idle time of one cell, a worker process that schedules jobs."""
 
     cell: int
     cpu_ns: int

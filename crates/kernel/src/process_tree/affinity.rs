@@ -1,6 +1,7 @@
-//! Moves the threads of a process tree between CPUs.
+//! Finds the runnable threads of a process tree, and moves threads between CPUs.
 
 use std::collections::HashSet;
+use std::io::Read;
 
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -10,36 +11,36 @@ use super::freezer::Freezer;
 /// Maximum number of scans for threads that were created during an affinity change.
 const SCANS_MAX: usize = 3;
 
-/// Whether a process tree has work for one CPU.
+/// A thread that is running or waiting for a CPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Demand {
-    /// No thread is runnable.
-    Idle,
-    /// A thread is runnable on this CPU.
-    Local,
-    /// This thread shares another CPU with a second runnable thread.
-    Queued(i32),
-    /// Every runnable thread has another CPU to itself.
-    Satisfied,
+pub struct RunnableThread {
+    /// The thread ID.
+    pub id: i32,
+    /// The CPU whose run queue it is on.
+    pub cpu: usize,
 }
 
-/// Returns the tree's demand for `cpu`.
-pub(super) fn demand(freezer: &Freezer, cpu: usize) -> Demand {
-    let runnable = freezer.thread_ids().into_iter().filter_map(|thread| {
-        let stat = std::fs::read(format!("/proc/{thread}/task/{thread}/stat")).ok()?;
-        Some((thread, runnable_cpu(&String::from_utf8_lossy(&stat))?))
-    });
-    let (mut busy, mut demand) = (HashSet::new(), Demand::Idle);
-    for (thread, current) in runnable {
-        if current == cpu {
-            return Demand::Local;
-        } else if !busy.insert(current) {
-            demand = Demand::Queued(thread);
-        } else if demand == Demand::Idle {
-            demand = Demand::Satisfied;
-        }
+/// Returns up to `count_max` runnable threads. Checks those in `previous` first, which usually
+/// avoids listing the tree.
+pub(super) fn runnable_threads(
+    freezer: &Freezer,
+    previous: &[RunnableThread],
+    count_max: usize,
+) -> Vec<RunnableThread> {
+    let mut found: Vec<_> = previous.iter().filter_map(|thread| check(thread.id)).collect();
+    if found.len() < count_max {
+        let others = freezer.thread_ids().into_iter();
+        let others = others.filter(|&id| previous.iter().all(|thread| thread.id != id));
+        found.extend(others.filter_map(check).take(count_max - found.len()));
     }
-    demand
+    found
+}
+
+fn check(id: i32) -> Option<RunnableThread> {
+    let mut stat = [0; 1_024];
+    let mut file = std::fs::File::open(format!("/proc/{id}/task/{id}/stat")).ok()?;
+    let length = file.read(&mut stat).ok()?;
+    Some(RunnableThread { id, cpu: runnable_cpu(&String::from_utf8_lossy(&stat[..length]))? })
 }
 
 /// Parses a thread's `stat` file and returns its CPU if it is runnable.
@@ -66,8 +67,25 @@ pub(super) fn set_tree_affinity(freezer: &Freezer, cpus: &[usize]) {
     }
 }
 
+/// Gives each of `threads` its own CPU in `granted`, as far as there are enough, and then allows it
+/// `cpus` again. Linux's load balancer can take most of a turn to do so.
+pub(super) fn spread(threads: &[RunnableThread], granted: &[usize], cpus: &[usize]) {
+    let mut vacant = granted.to_vec();
+    let mut misplaced = Vec::new();
+    for thread in threads {
+        match vacant.iter().position(|&cpu| cpu == thread.cpu) {
+            Some(position) => _ = vacant.swap_remove(position),
+            None => misplaced.push(thread.id),
+        }
+    }
+    for (thread, cpu) in misplaced.into_iter().zip(vacant) {
+        set_thread_affinity(thread, &[cpu]);
+        set_thread_affinity(thread, cpus);
+    }
+}
+
 /// Restricts one thread to `cpus`. Ignores errors, because the thread may have exited.
-pub(super) fn set_thread_affinity(thread: i32, cpus: &[usize]) {
+fn set_thread_affinity(thread: i32, cpus: &[usize]) {
     let mut set = CpuSet::new();
     cpus.iter().filter(|&&cpu| cpu < CpuSet::MAX_CPU).for_each(|&cpu| set.set(cpu));
     if let Some(thread) = Pid::from_raw(thread) {

@@ -9,9 +9,6 @@ use std::path::PathBuf;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-/// Bytes read from a cgroup's thread list. A few hundred threads are enough to find a runnable one.
-const THREADS_BYTES: usize = 4_096;
-
 /// The mechanism used to freeze a process tree.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "by", rename_all = "snake_case")]
@@ -40,16 +37,6 @@ pub enum FreezerConfig {
     },
 }
 
-/// One sample of a process tree's activity.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sample {
-    /// Cumulative CPU time in ns, or `None` if the read failed.
-    pub(super) cpu_ns: Option<u64>,
-    /// Whether any thread is active. `None` with cgroups, whose CPU time is precise enough to show
-    /// activity.
-    pub(super) is_busy: Option<bool>,
-}
-
 /// Freezes, thaws and samples a process tree.
 #[derive(Debug)]
 pub(super) enum Freezer {
@@ -63,11 +50,10 @@ impl Freezer {
         match config {
             FreezerConfig::Group { freezer, frozen, thawed, usage, usage_key, threads } => {
                 Self::Group(CgroupFreezer {
-                    freezer: OpenOptions::new().write(true).open(freezer).ok(),
+                    freezer_path: freezer,
                     usage: File::open(usage).ok(),
                     states: [frozen, thawed],
                     usage_key,
-                    threads: File::open(&threads).ok(),
                     threads_path: threads,
                 })
             }
@@ -87,14 +73,6 @@ impl Freezer {
         }
     }
 
-    /// Thaws the tree even if another cell froze it.
-    pub(super) fn thaw_all(&self) {
-        if let Self::Signals(signals) = self {
-            signals.stopped.replace(signals.members().into_iter().map(|(pid, _)| pid).collect());
-        }
-        self.set_running(true);
-    }
-
     /// Returns the IDs of all threads in the tree.
     pub(super) fn thread_ids(&self) -> Vec<i32> {
         match self {
@@ -110,49 +88,32 @@ impl Freezer {
         }
     }
 
-    /// Returns whether the cgroup has a runnable thread. Always `false` for the signal backend.
+    /// Returns the tree's cumulative CPU time in ns, or `None` if the read failed.
     #[must_use]
-    pub(super) fn has_runnable_thread(&self) -> bool {
+    pub(super) fn cpu_ns(&self) -> Option<u64> {
         match self {
-            Self::Group(group) => group.has_runnable_thread(),
-            Self::Signals(_) => false,
-        }
-    }
-
-    /// Samples the tree's CPU time and activity.
-    #[must_use]
-    pub(super) fn sample(&self) -> Sample {
-        match self {
-            Self::Group(group) => Sample { cpu_ns: group.cpu_ns(), is_busy: None },
-            Self::Signals(signals) => signals.sample(),
+            Self::Group(group) => group.cpu_ns(),
+            Self::Signals(signals) => signals.cpu_ns(),
         }
     }
 }
 
-/// Freezer backend that uses a cgroup.
+/// Freezer backend that uses a cgroup. One cell holds all trees, so each keeps only one file open.
 #[derive(Debug)]
 pub(super) struct CgroupFreezer {
-    freezer: Option<File>,
+    freezer_path: PathBuf,
     usage: Option<File>,
     /// The control file values that freeze and thaw the cgroup, in that order.
     states: [String; 2],
     usage_key: String,
-    threads: Option<File>,
     threads_path: PathBuf,
 }
 
 impl CgroupFreezer {
     fn set_running(&self, running: bool) {
-        if let Some(file) = &self.freezer {
+        if let Ok(file) = OpenOptions::new().write(true).open(&self.freezer_path) {
             let _ = file.write_at(self.states[usize::from(running)].as_bytes(), 0);
         }
-    }
-
-    fn has_runnable_thread(&self) -> bool {
-        let mut buffer = [0; THREADS_BYTES];
-        let read = self.threads.as_ref().and_then(|file| file.read_at(&mut buffer, 0).ok());
-        let text = String::from_utf8_lossy(&buffer[..read.unwrap_or(0)]);
-        text.split_whitespace().any(|thread| state(thread) == Some('R'))
     }
 
     fn cpu_ns(&self) -> Option<u64> {
@@ -206,21 +167,10 @@ impl SignalFreezer {
 
     /// Sums the CPU time of live processes, their reaped children and the supervisor's reaped
     /// children.
-    fn sample(&self) -> Sample {
-        let reaped = ProcStat::read(self.supervisor_pid).map(|stat| stat.children_ticks);
-        let members = self.members();
-        // Check every thread: the main thread may be blocked while others run.
-        let has_active_thread =
-            |pid: i32| threads(pid).iter().any(|thread| matches!(state(thread), Some('R' | 'D')));
-        let live_ticks: u64 =
-            members.iter().map(|(_, stat)| stat.ticks + stat.children_ticks).sum();
-        Sample {
-            cpu_ns: reaped.map(|reaped| (reaped + live_ticks) * self.tick_ns),
-            is_busy: Some(
-                members.iter().any(|(_, stat)| stat.is_busy)
-                    || members.iter().any(|(pid, _)| has_active_thread(*pid)),
-            ),
-        }
+    fn cpu_ns(&self) -> Option<u64> {
+        let reaped = ProcStat::read(self.supervisor_pid)?.children_ticks;
+        let live: u64 = self.members().iter().map(|(_, s)| s.ticks + s.children_ticks).sum();
+        Some((reaped + live) * self.tick_ns)
     }
 
     /// Returns the supervisor's descendants, parents before children.
@@ -248,12 +198,6 @@ fn send(pid: i32, signal: Signal) {
     }
 }
 
-/// Returns a thread's state letter from `/proc/<thread>/stat`.
-fn state(thread: &str) -> Option<char> {
-    let bytes = std::fs::read(format!("/proc/{thread}/stat")).ok()?;
-    String::from_utf8_lossy(&bytes).rsplit_once(')')?.1.trim_start().chars().next()
-}
-
 fn threads(pid: i32) -> Vec<String> {
     let Ok(threads) = read_dir(format!("/proc/{pid}/task")) else { return Vec::new() };
     threads.flatten().map(|thread| format!("{pid}/task/{}", thread.file_name().display())).collect()
@@ -270,7 +214,6 @@ fn children(pid: i32) -> Vec<i32> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ProcStat {
     parent: i32,
-    is_busy: bool,
     is_stopped: bool,
     ticks: u64,
     /// CPU ticks of reaped children.
@@ -294,7 +237,6 @@ impl ProcStat {
         };
         Some(Self {
             parent: fields.get(1)?.parse().ok()?,
-            is_busy: matches!(fields[0], "R" | "D"),
             is_stopped: fields[0] == "T",
             ticks: ticks(11)?,
             children_ticks: ticks(13)?,
@@ -321,7 +263,7 @@ mod tests {
     fn stat_parser_handles_parenthesis_in_name() {
         let text = "17 (a) R 1) T 5 1 1 0 -1 0 1 2 3 4 10 20 300 400 20 0 1 0 99";
         let stat = ProcStat::parse(text).unwrap();
-        assert_eq!((stat.parent, stat.is_stopped, stat.is_busy), (5, true, false));
+        assert_eq!((stat.parent, stat.is_stopped), (5, true));
         assert_eq!((stat.ticks, stat.children_ticks), (30, 700));
         assert_eq!(ProcStat::parse("17 (a) R 1"), None);
     }
@@ -343,14 +285,14 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(1));
             }
         };
-        until(&|| freezer.members().iter().any(|(_, stat)| stat.is_busy));
+        until(&|| freezer.cpu_ns() > Some(0));
         freezer.set_running(false);
         until(&|| freezer.members().iter().all(|(_, stat)| stat.is_stopped));
-        let before = freezer.sample().cpu_ns;
+        let before = freezer.cpu_ns();
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(freezer.sample(), Sample { cpu_ns: before, is_busy: Some(false) });
+        assert_eq!(freezer.cpu_ns(), before);
         freezer.set_running(true);
-        until(&|| freezer.sample().cpu_ns > before);
+        until(&|| freezer.cpu_ns() > before);
         for (pid, _) in freezer.members() {
             send(pid, Signal::KILL);
         }

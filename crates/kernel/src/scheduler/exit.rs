@@ -99,14 +99,10 @@ impl Cell {
         unsupported: Vec<String>,
     ) -> Result<()> {
         let now = self.clock.now_ns();
-        if self.processes[index].core_rank().is_some() {
-            self.leave_core_group(index);
-            if self.processes[index].is_secondary() {
-                self.processes[index].state = ProcessState::Exited;
-                self.release_entry(index);
-                return Ok(());
+        if let Some(tree) = &self.processes[index].tree {
+            if tree.claim.wanted > 0 {
+                self.freeze_tree(index);
             }
-        } else if self.processes[index].tree.is_some() {
             self.detach_kernel_job(index);
             self.bill_final_cpu_time(index);
         } else {

@@ -8,7 +8,7 @@ use maxwell_market::Quote;
 
 use super::Cell;
 use super::lease::has_expired;
-use super::tree_scheduling::IDLE_USAGE_DIVISOR;
+use super::tree_polling::IDLE_USAGE_DIVISOR;
 use crate::accounts::weighted_quality_ppm;
 use crate::bpf_maps::JOB_SLOTS;
 use crate::control_messages::CellEvent;
@@ -43,7 +43,7 @@ impl Cell {
         for &index in jobs {
             self.accounts[self.processes[index].account].kernel_credits = 0;
         }
-        let mut automatic_ns = 0;
+        let (mut automatic_ns, mut busy_cores) = (0, 0);
         for &index in jobs {
             let used_ns = self.read_kernel_usage(index);
             let floor_ppm = self.with_surcharge(index, self.config.reserve_ppm);
@@ -62,8 +62,8 @@ impl Cell {
             let is_bidding = !job.is_idle && job.quote.is_some();
             let billed_ns = self.bill_kernel_job(index, true);
             if !self.has_explicit_bid(index) {
-                // The quota is a share of one core's time, and a multi-core job uses several.
-                automatic_ns += billed_ns.min(interval_ns);
+                automatic_ns += billed_ns;
+                busy_cores += billed_ns.div_ceil(interval_ns.max(1));
             }
             let process = &self.processes[index];
             if is_bidding {
@@ -71,7 +71,9 @@ impl Cell {
                 *credits = credits.saturating_add(process.shared.billing().spendable());
             }
         }
-        self.use_thermal_quota(automatic_ns)?;
+        // The quota is a share of each busy core.
+        let busy_cores = busy_cores.min(self.market.table.count() as u64);
+        self.use_thermal_quota(automatic_ns / busy_cores.max(1))?;
         jobs.iter().try_for_each(|&index| self.update_kernel_job(index, now))
     }
 
@@ -194,10 +196,13 @@ impl Cell {
     /// Bills the time that a job ran after the ejection, and enters it in the cell's auction.
     pub(super) fn fall_back_to_freezer(&mut self, index: usize, now: u64) -> Result<()> {
         self.detach_kernel_job(index);
-        let floor_ppm = self.with_surcharge(index, self.config.reserve_ppm);
         let process = &mut self.processes[index];
-        let gap_cpu_ns = process.tree.as_mut().map_or(0, ProcessTree::sample);
+        let Some(tree) = process.tree.as_mut() else { return Ok(()) };
+        tree.claim.is_frozen = true;
+        // The BPF scheduler may have let the tree use other cores than the claim records.
+        tree.claim.affinity.clear();
+        let gap_cpu_ns = tree.sample();
         self.events.push(CellEvent::SchedulerFallback { pid: process.pid, t_ns: now, gap_cpu_ns });
-        self.settle_tree(index, floor_ppm, now, false)
+        if self.settle_tree(index, now)? { self.make_ready(index, now) } else { Ok(()) }
     }
 }

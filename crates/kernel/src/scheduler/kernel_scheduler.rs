@@ -40,14 +40,18 @@ impl KernelScheduler {
     /// Connects the calling thread to the scheduler, if the node has one.
     pub(super) fn connect(config: &CellConfig) -> Result<Option<Self>> {
         let Some(kernel) = config.kernel else { return Ok(None) };
-        let Some(cpu) = config.core.filter(|&cpu| cpu < kernel.maps.cpu_count) else {
+        // The command cell has no guests, so it needs neither a CPU nor a worker slot.
+        let core = if config.is_command_cell() { Some(0) } else { config.core };
+        let Some(cpu) = core.filter(|&cpu| cpu < kernel.maps.cpu_count) else {
             return Err(KernelError::Protocol("the BPF scheduler needs pinned cells".to_owned()));
         };
         let maps = SchedulerMaps::open(kernel.maps)?;
         let worker_slot = kernel.first_worker_slot + config.cell as usize;
-        maps.set_quote(worker_slot, None);
-        let thread_id = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
-        maps.set_worker(cpu, worker_slot, thread_id.into());
+        if !config.is_command_cell() {
+            maps.set_quote(worker_slot, None);
+            let thread_id = rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs();
+            maps.set_worker(cpu, worker_slot, thread_id.into());
+        }
         let jobs = Vec::new();
         Ok(Some(Self {
             maps,
@@ -85,11 +89,7 @@ impl Cell {
             return None;
         };
         // The winner also had to beat the process trees, so it pays the higher critical price.
-        let mut decision = self.auction.decide()?;
-        let fraction = u128::from(price_ppm.min(Quote::COMBINED_BID_PPM));
-        let outside = u128::from(decision.bid_ppm) * fraction / u128::from(Quote::COMBINED_BID_PPM);
-        decision.price_ppm = decision.price_ppm.max(u64::try_from(outside).unwrap_or(0));
-        Some(decision)
+        Some(self.auction.decide()?.with_outside_price(price_ppm, Quote::COMBINED_BID_PPM))
     }
 
     /// Makes the thread a system task before it sleeps. Returns when the next poll is due, in ns.

@@ -7,10 +7,9 @@
 
 use maxwell_market::Decision;
 
-use super::{Cell, timer_kind};
+use super::Cell;
 use crate::clock::boottime_ms;
 use crate::error::Result;
-use crate::process::ProcessState;
 
 /// Interval at which a paused job's lease is rechecked, in ns.
 const RECHECK_NS: u64 = 50_000_000;
@@ -44,36 +43,14 @@ impl Cell {
     pub(super) fn pause_for_lease(&mut self, index: usize) -> Result<()> {
         self.dequeue_process(index);
         self.refresh_bid(self.processes[index].account)?;
-        if let Some(tree) = self.processes[index].tree.as_mut() {
-            tree.is_lease_paused = true;
-            // A multi-core tree keeps running between bursts.
-            if tree.rank().is_some() {
-                tree.set_running(false);
-            }
-        }
-        self.schedule_lease_check(index);
+        self.freeze_tree(index);
+        let now = self.clock.now_ns();
+        self.block_until(index, now, now.saturating_add(RECHECK_NS));
+        self.publish(index);
         Ok(())
     }
 
-    /// Freezes an idle tree whose lease expired, or resumes one whose lease was renewed. Returns
-    /// whether either case applied.
-    pub(super) fn apply_lease_to_tree(&mut self, index: usize) -> Result<bool> {
-        let is_lease_expired = self.is_lease_expired(index);
-        let Some(tree) = self.processes[index].tree.as_mut() else { return Ok(false) };
-        let was_lease_paused = std::mem::replace(&mut tree.is_lease_paused, is_lease_expired);
-        if is_lease_expired {
-            if !was_lease_paused {
-                tree.set_running(false);
-            }
-            self.schedule_lease_check(index);
-        } else if was_lease_paused {
-            self.wake(index)?;
-        }
-        Ok(is_lease_expired || was_lease_paused)
-    }
-
-    /// Freezes idle trees as soon as their lease expires. They are thawed and could wake at any
-    /// time.
+    /// Freezes trees as soon as their lease expires. Even idle ones could wake at any time.
     pub(super) fn check_lease(&mut self) -> Result<()> {
         let Some(lease) = self.slots.lease() else { return Ok(()) };
         let expired = boottime_ms() >= lease.until_ms;
@@ -84,23 +61,10 @@ impl Cell {
             let process = &self.processes[index];
             if process.kernel_job().is_some() {
                 self.update_kernel_job(index, self.clock.now_ns())?;
-            } else if process.tree.is_some()
-                && matches!(process.state, ProcessState::Blocked { .. })
-            {
-                self.apply_lease_to_tree(index)?;
+            } else if process.tree.is_some() && self.is_lease_expired(index) {
+                self.pause_for_lease(index)?;
             }
         }
         Ok(())
-    }
-
-    fn schedule_lease_check(&mut self, index: usize) {
-        let now = self.clock.now_ns();
-        let until_ns = now.saturating_add(RECHECK_NS);
-        let process = &mut self.processes[index];
-        process.state = ProcessState::Blocked { until_ns };
-        process.blocked_ns = now;
-        self.arm(index, timer_kind::WAKE, until_ns);
-        self.arm_rent(index, now);
-        self.publish(index);
     }
 }

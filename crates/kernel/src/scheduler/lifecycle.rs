@@ -35,22 +35,36 @@ impl Cell {
         process.is_paused = billing.pause_reserve > 0 && spendable < needed;
         drop(billing);
         process.queued_credits = spendable;
-        if spendable >= needed && bids {
-            if process.state != ProcessState::Created {
-                process.state = ProcessState::Ready;
-            }
-            let energy = process.meters.energy_uj;
-            if !is_throttled {
-                self.accounts[account].enqueue(index, energy, spendable);
-            }
-        } else {
+        let is_funded = spendable >= needed && bids;
+        if !is_funded {
             process.state = ProcessState::Unfunded;
             self.set_short_task_ns(index, 0);
+        } else if process.state != ProcessState::Created {
+            process.state = ProcessState::Ready;
+        }
+        if is_funded && !is_throttled {
+            self.set_tree_demand(index, true);
+            self.accounts[account].enqueue(index, self.processes[index].queue_key(), spendable);
+        } else {
+            self.freeze_tree(index);
         }
         self.arm_rent(index, now);
         self.refresh_bid(account)?;
+        if is_funded && self.processes[index].tree.is_some() {
+            // A tree can run without ever being at the head of the run queue.
+            let bid_ppm = self.auction.bid_ppm(self.accounts[account].bidder).map_err(bug)?;
+            self.processes[index].bid_ppm = bid_ppm;
+        }
         self.publish(index);
         Ok(())
+    }
+
+    /// Returns whether a process's bid meets the lowest price and the thermal quota allows it to run.
+    pub(super) fn may_bid(&self, index: usize) -> bool {
+        let bid_ppm = self.processes[index].shared.billing().bid_ppm;
+        bid_ppm.map_or(!self.throttle.is_exhausted(), |ppm| {
+            ppm >= self.with_surcharge(index, self.config.reserve_ppm)
+        })
     }
 
     /// Re-evaluates which processes are eligible to bid after a price or the thermal quota changes.
@@ -71,9 +85,7 @@ impl Cell {
     /// Removes a process from its account's run queue.
     pub(super) fn dequeue_process(&mut self, index: usize) {
         let process = &self.processes[index];
-        let (account, energy, queued_credits) =
-            (process.account, process.meters.energy_uj, process.queued_credits);
-        self.accounts[account].dequeue(index, energy, queued_credits);
+        self.accounts[process.account].dequeue(index, process.queue_key(), process.queued_credits);
     }
 
     /// Blocks a process until its guest clock reaches `guest_ns`.
@@ -89,13 +101,19 @@ impl Cell {
             process.shared.slept_ns.fetch_add(wait, Relaxed);
         }
         let until_ns = if is_indefinite { u64::MAX } else { now.saturating_add(wait) };
-        process.state = ProcessState::Blocked { until_ns };
-        process.blocked_ns = now;
         self.set_short_task_ns(index, 0);
-        self.arm(index, timer_kind::WAKE, until_ns);
-        self.arm_rent(index, now);
+        self.block_until(index, now, until_ns);
         self.publish(index);
         Ok(())
+    }
+
+    /// Blocks a process that is not in a run queue until `until_ns` on the cell's clock.
+    pub(super) fn block_until(&mut self, index: usize, now: u64, until_ns: u64) {
+        let process = &mut self.processes[index];
+        process.state = ProcessState::Blocked { until_ns };
+        process.blocked_ns = now;
+        self.arm(index, timer_kind::WAKE, until_ns);
+        self.arm_rent(index, now);
     }
 
     pub(super) fn wake(&mut self, index: usize) -> Result<()> {
@@ -230,7 +248,6 @@ impl Cell {
         let Some(index) = index.filter(|&index| !self.processes[index].has_exited()) else {
             return Ok(());
         };
-        self.sync_core_group(index, false);
         self.settle_kernel_job(index);
         let mut billing = self.processes[index].shared.billing();
         let available = requested.min(billing.spendable());
@@ -252,7 +269,6 @@ impl Cell {
 
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
     pub(super) fn purse_changed(&mut self, index: usize) -> Result<()> {
-        self.sync_core_group(index, false);
         let now = self.clock.now_ns();
         match self.processes[index].state {
             ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded => {
@@ -305,7 +321,6 @@ impl Cell {
             billing.urgency_millis = urgency_millis;
         }
         drop(billing);
-        self.sync_core_group(index, false);
         if matches!(
             self.processes[index].state,
             ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded
@@ -316,10 +331,7 @@ impl Cell {
         }
         // An idle tree is thawed and can use a little CPU without winning, so freeze it if its bid
         // is below the reserve.
-        if let Some(tree) = &self.processes[index].tree
-            && bid_ppm.is_some_and(|ppm| ppm < self.with_surcharge(index, self.config.reserve_ppm))
-        {
-            tree.set_running(false);
+        if self.processes[index].tree.is_some() && bid_ppm.is_some() && !self.may_bid(index) {
             return self.wake_early(index);
         }
         Ok(())

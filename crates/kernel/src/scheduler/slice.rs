@@ -54,17 +54,12 @@ impl Cell {
             // The account has no runnable process, so withdraw its stale bid.
             return self.auction.sleep(decision.winner).map_err(bug);
         };
-        if self.processes[index].tree.is_some() {
-            self.set_short_task_ns(index, 0);
-            return self.credit_tree_win(index, &decision);
-        }
         let slice = if self.config.timed {
             match self.run_timed_slice(index, &mut decision)? {
                 Some(slice) => slice,
                 None => return Ok(()),
             }
         } else {
-            self.revoke_core();
             let escrow = self.open_escrow(index, decision.price_ppm);
             self.run_quanta(index, &decision, escrow)
         };
@@ -256,7 +251,6 @@ impl Cell {
         };
         // Virtual time is a function of fuel; billing it again would charge fuel twice.
         usage.ns = if self.clock.is_virtual() { 0 } else { ns };
-        self.mean_slice_ns = (self.mean_slice_ns - self.mean_slice_ns / 64 + ns / 64).max(1_000);
         let process = &mut self.processes[index];
         process.meters.cpu_ns += ns;
         if usage.calls > 0 && !process.made_host_calls {

@@ -13,7 +13,6 @@ use crate::precompiled_module;
 use crate::predictions::{CHUNK_SYMBOLS_MAX, QUESTIONS_MAX, QuestionConfig, stream::SymbolStream};
 use crate::preemption::CodeRanges;
 use crate::process::{PreparedModule, Process};
-use crate::process_tree::ProcessTree;
 use crate::purse::Purse;
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::{GuestShared, OUTPUT_BYTES_MAX};
@@ -37,15 +36,8 @@ impl Cell {
         if self.by_pid.contains_key(&spawn.pid) || spawn.slot >= self.slots.capacity() {
             return Err(KernelError::Protocol(format!("process {} twice", spawn.pid)));
         }
-        if let Some(terms) = spawn.tree.clone() {
-            return match terms.group.clone() {
-                Some(group) => self.spawn_multicore(&spawn, terms, &group),
-                None => {
-                    let (slot, mut tree) = (terms.kernel_slot, ProcessTree::new(terms, None));
-                    slot.map_or(Ok(()), |slot| self.attach_kernel_job(&mut tree, slot))?;
-                    self.spawn_tree(&spawn, tree)
-                }
-            };
+        if let Some(config) = spawn.tree.clone() {
+            return self.spawn_tree(&spawn, config);
         }
         let (pid, account) = (spawn.pid, self.account(spawn.account, spawn.quality_ppm)?);
         let pause = PauseSlot::default();
@@ -103,7 +95,7 @@ impl Cell {
     }
 
     /// Refunds the purse of a process whose setup failed and reports the error as its exit reason.
-    pub(super) fn fail_spawn(
+    fn fail_spawn(
         &mut self,
         spawn: &Spawn,
         mut purse: Purse,

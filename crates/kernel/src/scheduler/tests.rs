@@ -1,12 +1,15 @@
 //! Tests for cleanup after process exit and for the cost and billing of idle process trees.
 //!
-//! Two regular files stand in for a tree's cgroup freezer and CPU usage counter.
+//! Regular files stand in for a tree's cgroup freezer, thread list and CPU usage counter.
+
+mod market;
 
 use std::fs::{remove_file, write};
 use std::os::unix::net::UnixStream;
 
 use super::*;
-use crate::control_messages::{ExitStatus, Spawn};
+use crate::control_messages::{ExitStatus, MarketConfig, Spawn};
+use crate::core_table::CoreConfig;
 use crate::energy::EnergyModel;
 use crate::process_tree::{FreezerConfig, ProcessTreeConfig, TreeErasure};
 use crate::shared_counters::state;
@@ -22,9 +25,16 @@ struct Fixture {
 
 impl Fixture {
     fn new(deterministic: bool) -> Self {
+        Self::with_cores(deterministic, 1)
+    }
+
+    /// Creates a command cell. Its CPUs do not exist, so it changes no thread's affinity.
+    fn with_cores(deterministic: bool, count: usize) -> Self {
+        let core = |n| CoreConfig { cpu: 100_000 + n, physical: n, cache: 0 };
         let temp_dir = tempfile::tempdir().unwrap();
         let slots_path = temp_dir.path().join("slots");
         Slots::create(&slots_path, 4).unwrap();
+        write(temp_dir.path().join("cores"), vec![0; 64 * count]).unwrap();
         let (ours, theirs) = UnixStream::pair().unwrap();
         let model = EnergyModel {
             alpha_pj_per_fuel: 1,
@@ -36,7 +46,11 @@ impl Fixture {
         };
         let config = CellConfig {
             kernel: None,
-            cell: 0,
+            market: Some(MarketConfig {
+                path: temp_dir.path().join("cores"),
+                cores: (0..count).map(core).collect(),
+            }),
+            cell: u32::try_from(count).unwrap(),
             core: None,
             seed: [7; 16],
             deterministic,
@@ -57,8 +71,6 @@ impl Fixture {
             slice_ns: None,
         };
         let cell = Cell::new(config, ControlSocket::new(ours).unwrap()).unwrap();
-        write(temp_dir.path().join("usage"), "0").unwrap();
-        write(temp_dir.path().join("freezer"), "0").unwrap();
         Self { cell, temp_dir, _parent: theirs }
     }
 
@@ -68,15 +80,28 @@ impl Fixture {
 
     /// Spawns a process tree with no CPU usage.
     fn spawn(&mut self, pid: u32, deadline_ns: Option<u64>) {
+        let spawn = Spawn { deadline_ns, ..self.spawn_message(pid, "") };
+        self.cell.spawn(Box::new(spawn)).unwrap();
+    }
+
+    /// Creates the files of a tree, whose names end in `suffix`, and returns its spawn message.
+    fn spawn_message(&self, pid: u32, suffix: &str) -> Spawn {
+        let create = |name| {
+            let path = self.path(&format!("{name}{suffix}"));
+            if !path.exists() {
+                write(&path, "0").unwrap();
+            }
+            path
+        };
         let hold = FreezerConfig::Group {
-            freezer: self.path("freezer"),
+            freezer: create("freezer"),
             frozen: "1".to_owned(),
             thawed: "0".to_owned(),
-            usage: self.path("usage"),
+            usage: create("usage"),
             usage_key: String::new(),
-            threads: self.path("threads"),
+            threads: create("threads"),
         };
-        let spawn = Spawn {
+        Spawn {
             pid,
             slot: 1,
             account: 1,
@@ -91,7 +116,7 @@ impl Fixture {
             bid_ppm: None,
             horizon_uj: 25_000_000,
             memory_bytes_max: 0,
-            deadline_ns,
+            deadline_ns: None,
             random_seed: None,
             rewards_open: false,
             request_terms: None,
@@ -103,18 +128,19 @@ impl Fixture {
                 kernel_slot: None,
                 hold,
                 core_pj_per_ns: CORE_PJ_PER_NS,
-                group: None,
+                cores: 1,
+                affinity: vec![0],
                 erasure_tax: false,
             }),
-        };
-        self.cell.spawn(Box::new(spawn)).unwrap();
+        }
     }
 
-    /// Runs the only tree's first burst, during which it is detected as idle.
+    /// Runs the only tree's first turn, during which it is detected as idle.
     fn run_until_idle(&mut self) {
         while !matches!(self.cell.processes[0].state, ProcessState::Blocked { .. }) {
-            let decision = self.cell.auction.decide().unwrap();
-            self.cell.run_slice(decision).unwrap();
+            let now = self.cell.clock.now_ns();
+            self.cell.clock.advance(self.cell.market.next_ns.saturating_sub(now));
+            self.cell.allocate_cores(self.cell.clock.now_ns()).unwrap();
         }
     }
 

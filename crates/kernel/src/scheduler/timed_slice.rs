@@ -40,12 +40,8 @@ impl Cell {
         self.config.model.estimate_uj(0, SLICE_NS_MIN + OVERRUN_NS)
     }
 
-    /// Returns the CPU time earned per auction win, in ns. Under counted metering this is the mean
-    /// slice duration.
-    pub(super) fn win_ns(&self) -> u64 {
-        if !self.config.timed {
-            return self.mean_slice_ns;
-        }
+    /// Returns the CPU time earned per auction win, in ns.
+    fn win_ns(&self) -> u64 {
         let bidders = self.auction.racing_len().max(1) as u64;
         let min_ns = if self.short_tasks > 0 { WIN_NS_MIN } else { CPU_BOUND_WIN_NS_MIN };
         self.config.slice_ns.unwrap_or((ROUND_NS / bidders).clamp(min_ns, WIN_NS_MAX))
@@ -91,7 +87,6 @@ impl Cell {
         decision: &mut Decision,
     ) -> Result<Option<Slice>> {
         let Some(wanted_ns) = self.credit_win(index, decision) else { return Ok(None) };
-        self.revoke_core();
         if self.preemptor.is_none() {
             match Preemptor::new() {
                 Ok(preemptor) => {
@@ -112,7 +107,12 @@ impl Cell {
         }
         // End the slice at the next timer so that sleeping processes wake on time.
         let next_ns = self.wheel.next_ns().min(self.next_epoch_ns).saturating_sub(start_ns);
-        let next_ns = if self.kernel.is_some() { next_ns.min(WASM_SLICE_NS_MAX) } else { next_ns };
+        let has_rivals = self.guest_bid.as_ref().is_some_and(|bid| bid.has_rivals);
+        let next_ns = if self.kernel.is_some() || has_rivals {
+            next_ns.min(WASM_SLICE_NS_MAX)
+        } else {
+            next_ns
+        };
         let until_next_ns = wanted_ns.min(next_ns.max(SLICE_NS_MIN));
         let paid_ns = self.prepay_slice(index, decision.price_ppm, until_next_ns);
         self.record_overhead(start_ns);

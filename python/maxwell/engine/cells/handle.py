@@ -1,4 +1,4 @@
-"""The engine's handle to a per-core worker process (cell) and its control socket."""
+"""The engine's handle to a worker process (cell) and its control socket."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import sys
 import time
 from collections import deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
@@ -45,7 +45,7 @@ RESTART_WINDOW_NS: Final = 3_600_000_000_000
 
 
 class Cell:
-    """Starts a per-core worker process, exchanges messages with it and detects its exit.
+    """Starts a worker process, exchanges messages with it and detects its exit.
 
     Args:
         number: the cell's index.
@@ -86,6 +86,7 @@ class Cell:
                 [
                     *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.cells.main"),
                     *(str(child_socket.fileno()), str(_native.__file__)),
+                    "commands" if self.runs_commands else "guests",
                 ],
                 pass_fds=(child_socket.fileno(), *self._fds),
                 stdin=subprocess.DEVNULL if self._stdin is None else self._stdin.fileno(),
@@ -114,6 +115,12 @@ class Cell:
         """The CPU core that the cell is pinned to, or None."""
         core = self._config.get("core")
         return core if isinstance(core, int) else None
+
+    @property
+    def runs_commands(self) -> bool:
+        """Whether this is the command cell, which follows the per-core cells."""
+        market = cast("dict[str, list[object]] | None", self._config.get("market"))
+        return market is not None and self.number == len(market["cores"])
 
     @property
     def pid(self) -> int:

@@ -1,9 +1,9 @@
-"""Entry point of a cell: `python main.py maxwell.engine.cells.main FD NATIVE`.
+"""Entry point of a cell: `python main.py maxwell.engine.cells.main FD NATIVE ROLE`.
 
 The cell ignores SIGINT, because the parent decides when a run ends. It passes the control
 descriptor FD to the Rust kernel, which returns when the parent stops it or exits. The native
 extension is loaded directly from the file NATIVE, since importing the package would dominate
-startup time. The first argument only identifies the process in `ps` and `pgrep`.
+startup time. The first and last arguments only identify the process in `ps` and `pgrep`.
 """
 
 from __future__ import annotations

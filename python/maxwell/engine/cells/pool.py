@@ -1,16 +1,16 @@
-"""Starts, polls and restarts the node's per-core worker processes (cells)."""
+"""Starts, polls and restarts the node's worker processes (cells)."""
 
 from __future__ import annotations
 
 import hashlib
 import logging
-import os
 import selectors
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.cells.core_group import CoreGroup
 from maxwell.engine.cells.handle import Cell
+from maxwell.engine.cells.shared_memory import create_core_file
+from maxwell.engine.cells.topology import cell_cpus, node_cores
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -39,7 +39,9 @@ _log = logging.getLogger(__name__)
 class CellPool:
     """Manages the cells and their control sockets. Implements `Scheduler`.
 
-    The cells schedule commands by freezing and thawing them. `KernelCellPool` is the alternative.
+    Each core has a cell for its Wasm guests. If the node can run commands, one more cell, the
+    command cell, schedules them on all cores by freezing, thawing and moving them.
+    `KernelCellPool` is the alternative.
 
     Args:
         clock: the node's clock.
@@ -48,7 +50,8 @@ class CellPool:
         fds: descriptors that every cell inherits.
 
     Attributes:
-        cells: the cells, indexed by cell number.
+        cells: the cells, indexed by cell number. The command cell is last.
+        command_cell: the cell that holds the balances of all commands and VMs, if there is one.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
     """
 
@@ -62,13 +65,15 @@ class CellPool:
     ) -> None:
         self._settings = settings or {}
         self._fds = fds
-        self._groups: dict[int, CoreGroup] = {}
+        self._cpus: list[int] = []
+        self._next_core = 0
         self._clock = clock
         self._energy = energy
         self._selector = selectors.DefaultSelector()
         self._unflushed: set[Cell] = set()
         self._changed: set[Cell] = set()
         self.cells: list[Cell] = []
+        self.command_cell: Cell | None = None
         self.loads: list[int] = []
 
     def __iter__(self) -> Iterator[Cell]:
@@ -76,8 +81,8 @@ class CellPool:
 
     @property
     def open(self) -> list[Cell]:
-        """The cells whose control connection is open."""
-        return [cell for cell in self.cells if cell.is_open]
+        """The per-core cells whose control connection is open."""
+        return [cell for cell in self.cells if cell.is_open and not cell.runs_commands]
 
     @property
     def has_open(self) -> bool:
@@ -138,6 +143,9 @@ class CellPool:
             )
             self.cells.append(cell)
             self.loads.append(0)
+            if cell.runs_commands:
+                self.command_cell = cell
+                self._cpus = [core.cpu for core in node_cores(number)]
             _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)
             self._selector.register(cell, selectors.EVENT_READ)
@@ -186,35 +194,26 @@ class CellPool:
         for cell in self.cells:
             cell.queue(message)
 
-    def assign(self, pid: int, cells: Sequence[Cell], shared_dir: Path) -> list[int]:
-        """Assigns a process to `cells` and returns their CPUs; empty if they are not pinned.
+    def assign(self, cores: int) -> tuple[list[int], Message]:
+        """Returns the CPUs on which a command starts, and the fields that tell its cell so.
 
-        Raises:
-            OSError: a multi-core command's state file cannot be allocated in `shared_dir`.
+        Commands start on each core in turn. The cell moves them if that core is not free.
         """
-        if len(cells) > 1:
-            group = self._groups[pid] = CoreGroup(pid, cells, shared_dir)
-            return group.cpus
-        return [] if cells[0].core is None else [cells[0].core]
+        first, count = self._next_core, len(self._cpus)
+        numbers = [(first + offset) % count for offset in range(cores)]
+        self._next_core = (first + cores) % count
+        return sorted({self._cpus[n] for n in numbers}), {"cores": cores, "affinity": numbers}
 
-    def spawn(self, pid: int, primary: Cell, message: Message) -> None:
-        """Queues a process's `spawn` message for its cells. `primary` holds its balance."""
-        if (group := self._groups.get(pid)) is not None:
-            group.spawn(message)
-        else:
-            primary.queue(message)
-
-    def secondary_pids(self, cell: Cell) -> list[int]:
-        """Returns the commands that `cell` schedules but whose balance another cell holds."""
-        return [pid for pid, group in self._groups.items() if cell in group.cells[1:]]
+    def spawn(self, pid: int, cell: Cell, message: Message) -> None:
+        """Queues a process's `spawn` message for its cell."""
+        del pid
+        cell.queue(message)
 
     def on_kill(self, pid: int) -> None:
         """Does nothing, because a supervisor can kill a frozen command."""
 
     def unassign(self, pid: int) -> None:
-        """Reverses `assign`, once the primary cell has dropped the process or crashed."""
-        if (group := self._groups.pop(pid, None)) is not None:
-            group.close()
+        """Called once a process's cell has dropped it or crashed. Does nothing."""
 
     def flush(self) -> None:
         """Sends the queued messages of every connected cell."""
@@ -261,7 +260,7 @@ class CellPool:
         The order in which cells exit is nondeterministic.
         """
         deadline = self._clock.unpaused_s() + CELL_TIMEOUT_S
-        waiting = self.open
+        waiting = [cell for cell in self.cells if cell.is_open]
         last: dict[int, list[EpochReport]] = {cell.number: [] for cell in self.cells}
         while waiting and self._clock.unpaused_s() < deadline:
             self.wait(0.1)
@@ -295,6 +294,7 @@ def cell_configs(
     slots_path: Path,
     rent: tuple[int, int],
     idle_backoff: bool,
+    core_file: Path | None,
 ) -> list[Message]:
     """Builds the initial configuration message for each worker process (cell).
 
@@ -306,9 +306,10 @@ def cell_configs(
         slots_path: the shared-memory file of the meter slots.
         rent: rent per second, as (per process, per MiB).
         idle_backoff: whether empty cells report less often.
+        core_file: where to create the file that the cells share; None if no command will run.
     """
     cpus = cell_cpus(config.cells)
-    return [
+    configs: list[Message] = [
         {
             "cell": number,
             "core": cpus[number] if cpus else None,
@@ -330,12 +331,12 @@ def cell_configs(
         }
         for number in range(config.cells)
     ]
-
-
-def cell_cpus(count: int) -> list[int]:
-    """Returns the CPU of each of `count` cells; empty if there are too few CPUs to pin them."""
-    cpus = sorted(os.sched_getaffinity(0))
-    return cpus[:count] if len(cpus) >= count else []
+    if core_file is None:
+        return configs
+    create_core_file(core_file, config.cells)
+    cores = [core._asdict() for core in node_cores(config.cells)]
+    configs.append(configs[0] | {"cell": config.cells, "core": None, "guests_max": 1})
+    return [each | {"market": {"path": str(core_file), "cores": cores}} for each in configs]
 
 
 def auction_seed(config: NodeConfig) -> bytes:

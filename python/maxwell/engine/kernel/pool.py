@@ -12,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from maxwell.engine.cells.pool import CellPool, auction_seed, cell_cpus
+from maxwell.engine.cells.pool import CellPool, auction_seed
+from maxwell.engine.cells.topology import cell_cpus
 from maxwell.engine.kernel.libbpf import BpfError
 from maxwell.engine.kernel.loader import BpfScheduler
 from maxwell.engine.kernel.probe import Host, require_support
@@ -86,19 +87,17 @@ class KernelCellPool(CellPool):
     def active_scheduler(self) -> SchedulerName:
         return "kernel" if self.ejection_reason is None else "freezer"
 
-    def spawn(self, pid: int, primary: Cell, message: Message) -> None:
-        """Registers a command's cgroup, then sends `message` to the primary cell only."""
+    def spawn(self, pid: int, cell: Cell, message: Message) -> None:
+        """Registers a command's cgroup, then sends `message` to its cell."""
         tree = cast("Message | None", message.get("tree"))
         if (
             tree is not None
             and self.ejection_reason is None
             and (job := self._register(tree, cast("int", message["account"]))) is not None
         ):
-            # `assign` prepared a core group, in case of an ejection while the command started.
-            super().unassign(pid)
             self._jobs[pid] = job
             message = {**message, "tree": {**tree, "kernel_slot": job.slot}}
-        super().spawn(pid, primary, message)
+        super().spawn(pid, cell, message)
 
     def _register(self, tree: Message, account: int) -> _Job | None:
         """Registers a process tree; returns None if it has to use the freezer."""
@@ -127,7 +126,6 @@ class KernelCellPool(CellPool):
         self.on_kill(pid)
         if (job := self._jobs.pop(pid, None)) is not None:
             self._bpf.free(job.slot)
-        super().unassign(pid)
 
     def close(self) -> None:
         """Kills any remaining commands, stops the cells and unloads the scheduler."""

@@ -15,7 +15,7 @@ from maxwell.engine.core.host_usage import descriptor_shortage, host_shortage
 from maxwell.engine.core.subsystem_interface import Subsystem
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from maxwell._native import Slot
     from maxwell.engine.cells.handle import Cell
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
 
 COMMAND_DESCRIPTORS: Final = 4
-"""The descriptors that a command or VM needs in the engine, and in each of its cells."""
+"""The descriptors that a command or VM needs in the engine."""
 STARTUP_NS: Final = 1_000_000_000
 """How long after its start a job is assumed to be still creating its processes."""
 RETRY_NS: Final = 1_000_000_000
@@ -37,7 +37,7 @@ class HostLimits(Subsystem):
 
     def __init__(self, engine: EngineContext) -> None:
         self._engine = engine
-        self._cells_of: dict[int, Sequence[Cell]] = {}
+        self._cell_of: dict[int, Cell] = {}
         self._cell_descriptors = Counter[int]()
         self._commands: set[int] = set()
         """The pids of the placed commands and VMs."""
@@ -70,12 +70,11 @@ class HostLimits(Subsystem):
             return ""
         return descriptor_shortage(held + needed)
 
-    def add(self, entry: ProcessEntry, cells: Sequence[Cell]) -> None:
-        """Counts a job that is sent to `cells`."""
-        self._release_cells(entry)
-        self._cells_of[entry.pid] = cells
-        for cell in cells:
-            self._cell_descriptors[cell.number] += cell_descriptors(entry)
+    def add(self, entry: ProcessEntry, cell: Cell) -> None:
+        """Counts a job that is sent to `cell`."""
+        self._release_cell(entry)
+        self._cell_of[entry.pid] = cell
+        self._cell_descriptors[cell.number] += cell_descriptors(entry)
         if entry.capabilities.tasks:
             self._commands.add(entry.pid)
             self._unlaunched.add(entry.pid)
@@ -125,7 +124,7 @@ class HostLimits(Subsystem):
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Releases what an exited or moving job held."""
         del slot, ending, t_ns
-        self._release_cells(entry)
+        self._release_cell(entry)
         self._end_startup(entry)
         self._commands.discard(entry.pid)
         self._unlaunched.discard(entry.pid)
@@ -139,8 +138,8 @@ class HostLimits(Subsystem):
         if self._starting.pop(entry.pid, None) is not None:
             self._starting_tasks -= entry.capabilities.tasks
 
-    def _release_cells(self, entry: ProcessEntry) -> None:
-        for cell in self._cells_of.pop(entry.pid, ()):
+    def _release_cell(self, entry: ProcessEntry) -> None:
+        if (cell := self._cell_of.pop(entry.pid, None)) is not None:
             self._cell_descriptors[cell.number] -= cell_descriptors(entry)
 
 
@@ -148,6 +147,6 @@ def cell_descriptors(entry: ProcessEntry) -> int:
     """Returns the descriptors that a job's cell opens to start it."""
     config = entry.config
     if entry.capabilities.tasks:
-        return COMMAND_DESCRIPTORS
+        return 1
     has_input = entry.is_attached or config.stdin is not None or config.stdin_data is not None
     return len(config.dirs) + has_input

@@ -1,0 +1,195 @@
+//! Simulates busy trees and Wasm guests in virtual time, and checks how the cores are allocated.
+
+use std::fs::read_to_string;
+
+use maxwell_market::Quote;
+
+use super::*;
+use crate::shared_cores::{Access, SharedCores};
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// A job's account, bid in credits per µJ, runnable threads and core limit.
+#[derive(Clone, Copy)]
+struct Job(u64, f64, usize, usize);
+
+struct Simulation {
+    fixture: Fixture,
+    jobs: Vec<Job>,
+    used_ns: Vec<u64>,
+    freezes: Vec<u64>,
+    shared: SharedCores,
+    /// The bid of core 0's guests, and their CPU time.
+    guests: (Option<f64>, u64),
+}
+
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+fn ppm(bid: f64) -> u64 {
+    (bid * 1e6) as u64
+}
+
+impl Simulation {
+    /// Starts all jobs on core 0.
+    fn new(cores: usize, jobs: &[Job]) -> Self {
+        let mut fixture = Fixture::with_cores(true, cores);
+        let shared = SharedCores::open(&fixture.path("cores"), cores).unwrap();
+        for (slot, &Job(account, bid, _, limit)) in jobs.iter().enumerate() {
+            let mut spawn = fixture.spawn_message(u32::try_from(slot).unwrap(), &slot.to_string());
+            (spawn.slot, spawn.account, spawn.bid_ppm) = (slot, account, Some(ppm(bid)));
+            spawn.credits = 1 << 40;
+            spawn.tree.as_mut().unwrap().cores = limit;
+            fixture.cell.spawn(Box::new(spawn)).unwrap();
+        }
+        let zeros = vec![0; jobs.len()];
+        let (used_ns, freezes, guests) = (zeros.clone(), zeros, (None, 0));
+        let mut simulation =
+            Self { fixture, jobs: jobs.to_vec(), used_ns, freezes, shared, guests };
+        (0..jobs.len()).for_each(|job| simulation.set_threads(job, jobs[job].2));
+        simulation
+    }
+
+    /// The test's own thread, which is always runnable, stands in for each of a job's threads.
+    fn set_threads(&mut self, job: usize, count: usize) {
+        let line = format!("{}\n", rustix::thread::gettid().as_raw_nonzero());
+        write(self.fixture.path(&format!("threads{job}")), line.repeat(count)).unwrap();
+        self.fixture.cell.processes[job].tree.as_mut().unwrap().claim.threads.clear();
+        self.jobs[job].2 = count;
+    }
+
+    fn run(&mut self, ns: u64) {
+        let end_ns = self.fixture.cell.clock.now_ns() + ns;
+        while let now = self.fixture.cell.clock.now_ns()
+            && now < end_ns
+        {
+            let quote = |bid| Quote::new(ppm(bid), 1_000_000, 1_000_000, 1_000_000, 2).log_rate;
+            self.shared.set_bid(0, self.guests.0.map(quote));
+            self.shared.set_used_ns(0, self.guests.1);
+            let cell = &mut self.fixture.cell;
+            cell.expire(now).unwrap();
+            if now >= cell.market.next_ns {
+                cell.allocate_cores(now).unwrap();
+            }
+            let step_ns =
+                cell.market.next_ns.min(cell.wheel.next_ns()).min(end_ns).max(now + 1) - now;
+            cell.clock.advance(step_ns);
+            let mut busy = 0;
+            if self.guests.0.is_some() && self.shared.access(0) != Access::Taken {
+                self.guests.1 += step_ns;
+                busy += 1;
+            }
+            for job in 0..self.jobs.len() {
+                busy += self.run_job(job, step_ns);
+            }
+            assert!(busy <= self.fixture.cell.market.table.count(), "a core is oversubscribed");
+        }
+    }
+
+    /// Adds the CPU time of a job, and returns the number of cores that it holds.
+    fn run_job(&mut self, job: usize, step_ns: u64) -> usize {
+        let Some(tree) = &self.fixture.cell.processes[job].tree else { return 0 };
+        if read_to_string(self.fixture.path(&format!("freezer{job}"))).unwrap() == "1" {
+            self.freezes[job] += 1;
+            return 0;
+        }
+        assert!(tree.claim.affinity.len() <= self.jobs[job].3, "the core limit is exceeded");
+        self.used_ns[job] += step_ns * self.jobs[job].2.min(tree.claim.affinity.len()) as u64;
+        // Overwrite the file in place, like the kernel.
+        let path = self.fixture.path(&format!("usage{job}"));
+        let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(
+            &file,
+            self.used_ns[job].to_string().as_bytes(),
+            0,
+        )
+        .unwrap();
+        tree.claim.held.len()
+    }
+
+    fn premium(&self, job: usize) -> u64 {
+        self.fixture.cell.slots.read(job).unwrap().purse.premium
+    }
+
+    /// Checks each job's mean number of cores since the start.
+    #[track_caller]
+    fn assert_cores(&self, expected: &[f64]) {
+        let elapsed = self.fixture.cell.clock.now_ns() as f64;
+        let cores: Vec<f64> = self.used_ns.iter().map(|&ns| ns as f64 / elapsed).collect();
+        let is_close = |(got, want): (&f64, &f64)| (got - want).abs() <= 0.05 * want.max(0.4);
+        assert!(cores.iter().zip(expected).all(is_close), "{cores:?}");
+    }
+}
+
+fn simulate(cores: usize, jobs: &[Job]) -> Simulation {
+    let mut simulation = Simulation::new(cores, jobs);
+    simulation.run(10 * SECOND_NS);
+    simulation
+}
+
+#[test]
+fn jobs_that_fit_are_never_frozen_and_pay_no_premium() {
+    let simulation = simulate(4, &[Job(1, 9.0, 1, 1), Job(2, 1.0, 8, 2), Job(3, 3.0, 1, 4)]);
+    simulation.assert_cores(&[1.0, 2.0, 1.0]);
+    assert_eq!(simulation.freezes, [0; 3]);
+    assert_eq!([0, 1, 2].map(|job| simulation.premium(job)), [0; 3]);
+}
+
+#[test]
+fn three_equal_bidders_share_two_cores_and_pay_the_same_price() {
+    let simulation = simulate(2, &[Job(1, 2.0, 1, 1), Job(2, 2.0, 1, 1), Job(3, 2.0, 1, 1)]);
+    simulation.assert_cores(&[0.667; 3]);
+    let premiums = [0, 1, 2].map(|job| simulation.premium(job) as f64);
+    assert!(premiums.iter().all(|each| (each / premiums[0] - 1.0).abs() < 0.1), "{premiums:?}");
+}
+
+#[test]
+fn shares_follow_the_rates_up_to_what_a_job_can_use() {
+    // At the default temperature, the last two bids have rates of 3 to 1.
+    let jobs = [Job(1, 50.0, 4, 1), Job(2, 2.632, 1, 1), Job(3, 2.0, 1, 1)];
+    simulate(2, &jobs).assert_cores(&[1.0, 0.75, 0.25]);
+    simulate(2, &[Job(1, 50.0, 2, 2), Job(2, 1.0, 1, 1)]).assert_cores(&[2.0, 0.0]);
+}
+
+#[test]
+fn more_jobs_do_not_increase_the_share_of_an_account() {
+    let jobs = [Job(1, 2.0, 1, 1), Job(2, 2.0, 1, 1), Job(2, 2.0, 1, 1), Job(2, 2.0, 1, 1)];
+    simulate(1, &jobs).assert_cores(&[0.5, 0.167, 0.167, 0.167]);
+    let alone = simulate(2, &jobs[1..]);
+    alone.assert_cores(&[0.667; 3]);
+    assert_eq!(alone.premium(0), 0);
+}
+
+#[test]
+fn a_sleeping_job_leaves_its_core_to_another_and_regains_it() {
+    let mut simulation =
+        Simulation::new(2, &[Job(1, 50.0, 1, 1), Job(2, 2.0, 1, 1), Job(3, 2.0, 1, 1)]);
+    for threads in [1, 0, 1, 0] {
+        simulation.set_threads(0, threads);
+        simulation.run(3 * SECOND_NS);
+    }
+    simulation.assert_cores(&[0.5, 0.75, 0.75]);
+}
+
+#[test]
+fn a_job_stops_when_its_credits_run_out() {
+    let mut simulation = Simulation::new(2, &[Job(1, 2.0, 2, 2)]);
+    let spendable = simulation.fixture.cell.processes[0].shared.billing().spendable();
+    simulation.fixture.cell.withdraw(0, spendable - 333_000).unwrap();
+    simulation.run(SECOND_NS / 2);
+    let record = simulation.fixture.cell.slots.read(0).unwrap();
+    assert_eq!((record.state, record.cpu_ns), (state::UNFUNDED, simulation.used_ns[0]));
+    assert!((332_000..=334_000).contains(&record.energy_uj), "{} µJ", record.energy_uj);
+}
+
+#[test]
+fn guests_displace_a_job_to_a_free_core_and_otherwise_bid_against_it() {
+    let mut simulation = Simulation::new(2, &[Job(1, 2.0, 1, 1)]);
+    simulation.guests.0 = Some(2.0);
+    simulation.run(SECOND_NS);
+    assert_eq!(simulation.fixture.cell.processes[0].tree.as_ref().unwrap().claim.held, [1]);
+    assert_eq!((simulation.freezes[0], simulation.guests.1), (0, SECOND_NS));
+
+    let mut simulation = Simulation::new(2, &[Job(1, 2.0, 1, 1), Job(2, 2.0, 1, 1)]);
+    simulation.guests.0 = Some(2.0);
+    simulation.run(10 * SECOND_NS);
+    simulation.assert_cores(&[0.667; 2]);
+}
