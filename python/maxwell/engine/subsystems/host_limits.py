@@ -57,6 +57,8 @@ class HostLimits(Subsystem):
             return ""
         for refused, _ in self._refused.values():
             return refused.shortage
+        if self._retried is not None and self._retried.shortage:
+            return self._retried.shortage  # Jobs start in order.
         return host_shortage(
             descriptors=COMMAND_DESCRIPTORS * (1 + len(self._unlaunched)),
             tasks=entry.capabilities.tasks + self._starting_tasks,
