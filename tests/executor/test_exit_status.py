@@ -142,3 +142,10 @@ def test_unaffordable_rent_kills_command() -> None:
     result = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
     assert (result.returncode, result.bill.outcome) == (120, "bankrupt")
     assert result.bill.reason == "ran out of credits for memory rent"
+
+
+def test_missing_supervisor_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("maxwell.executor.handle.SUPERVISOR_PATH", "/no/such/supervisor")
+    with pytest.raises(maxwell.MaxwellError, match="failed to start /no/such/supervisor") as caught:
+        maxwell.run(["true"])
+    assert caught.value.code == "MX1901"

@@ -5,12 +5,13 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from executor.meters import AVAILABLE_METERS
+from executor.users import as_nobody
 from maxwell.executor.fork_client import ForkClient
 from maxwell.executor.handle import NO_CEILING_NS
 from maxwell.executor.process_tree import stat_fields
@@ -117,6 +118,21 @@ def test_argument_with_a_null_byte_is_rejected():
         stack.callback(job.close)
         job.prepare(["echo", "a\0b"], is_held=True)
         assert job.read() == [("failed", errno.EINVAL)]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+def test_unprivileged_supervisor_sleeps_without_a_cgroup(monkeypatch):
+    monkeypatch.setenv("MAXWELL_METER", "process-group")
+
+    def supervise():
+        with closing(ForkClient()) as client, closing(client.spawn("/", 0)) as job:
+            job.prepare(["/bin/sleep", "100"], is_held=True)
+            job.allow(NO_CEILING_NS, 0)
+            while not (job.is_asleep or job.closed):
+                job.read()
+            return job.is_asleep
+
+    assert as_nobody(supervise) is True
 
 
 def test_supervisor_crash_kills_only_its_job(meter, start):

@@ -22,13 +22,13 @@ GROWS_ON_INPUT = "import os; os.read(0, 1); data = b'x' * (64 << 20); os.read(0,
 
 
 def sleeps(pid: int) -> bool:
-    """Returns whether a process is blocked in a `poll` without a timeout."""
-    _, *arguments = Path(f"/proc/{pid}/syscall").read_text().split()
-    timeout = arguments[2:3]
-    # Some architectures have only `ppoll`, whose timeout is a pointer.
-    return timeout in (["0xffffffff"], ["0xffffffffffffffff"]) or (
-        os.uname().machine != "x86_64" and timeout == ["0x0"]
-    )
+    """Returns whether a process waits for events without a timeout.
+
+    The third argument is -1 for `poll`, or a null pointer for `ppoll`.
+    """
+    timeout = Path(f"/proc/{pid}/syscall").read_text().split()[3:4]
+    never = {"0xffffffff", "0xffffffffffffffff"} if os.uname().machine == "x86_64" else {"0x0"}
+    return not never.isdisjoint(timeout)
 
 
 @pytest.mark.parametrize("meter", MEMORY_METERS)

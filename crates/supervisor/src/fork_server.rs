@@ -109,7 +109,6 @@ impl Server<'_> {
             channel,
             cgroup,
             maxwell,
-            watchdog: None,
             signal_probe: None,
             mask: SignalSet::of(&[]),
             relays_output: true,

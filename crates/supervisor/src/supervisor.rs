@@ -47,9 +47,9 @@ const SANDBOX_PROCESSES: usize = 3;
 pub(crate) struct Inheritance {
     pub(crate) channel: Channel,
     pub(crate) cgroup: Option<Cgroup>,
-    /// The pidfds of Maxwell and of the watchdog.
+    /// Maxwell's pidfd.
     pub(crate) maxwell: Option<OwnedFd>,
-    pub(crate) watchdog: Option<OwnedFd>,
+    /// The link to the watchdog, which closes if the watchdog exits.
     pub(crate) signal_probe: Option<SignalProbe>,
     /// The signals that the command starts with blocked.
     pub(crate) mask: SignalSet,
@@ -209,12 +209,10 @@ impl Supervisor {
         let child = Launch { settings: &self.settings, cgroup, mask, runner_socket }.fork()?;
         self.main.pid = child.pid;
         self.sampler.erasure.setup_faults = child.setup_faults;
-        let Inheritance { channel, maxwell, watchdog, signal_probe, .. } = &mut self.inherited;
+        let Inheritance { channel, maxwell, signal_probe, .. } = &mut self.inherited;
         let mut kept = vec![channel.as_raw_fd(), events.as_raw_fd()];
         kept.extend(child.descriptors());
-        kept.extend(
-            maxwell.iter().chain(&*watchdog).chain(self.runner.socket()).map(AsRawFd::as_raw_fd),
-        );
+        kept.extend(maxwell.iter().chain(self.runner.socket()).map(AsRawFd::as_raw_fd));
         kept.extend(signal_probe.iter().map(AsRawFd::as_raw_fd));
         kept.extend(self.output.iter().flat_map(Output::descriptors));
         release_files(&kept)?;
@@ -265,11 +263,9 @@ impl Supervisor {
             readable(self.runner.socket()),
             readable(Some(events)),
             readable(inherited.maxwell.as_ref()),
-            readable(inherited.watchdog.as_ref()),
         ];
         let timeout_ns = self.next_sample_ns.map(|due_ns| due_ns.saturating_sub(sys::now_ns()));
-        let [channel, output, probe, runner, children, maxwell, watchdog] =
-            sys::poll(entries, timeout_ns);
+        let [channel, output, probe, runner, children, maxwell] = sys::poll(entries, timeout_ns);
         if let Some(output) = self.output.as_ref().filter(|_| output != 0) {
             output.relay(&mut inherited.channel);
         }
@@ -277,7 +273,7 @@ impl Supervisor {
             match inherited.signal_probe.as_ref().and_then(SignalProbe::read_reply) {
                 Some((number, false)) => self.signal_main(number),
                 Some(_) => {}
-                None => inherited.signal_probe = None,
+                None => return false,
             }
         }
         if channel & !libc::POLLOUT != 0 {
@@ -291,7 +287,7 @@ impl Supervisor {
             events.clear();
             self.reap();
         }
-        !self.inherited.channel.is_closed() && maxwell == 0 && watchdog == 0
+        !self.inherited.channel.is_closed() && maxwell == 0
     }
 
     fn handle_requests(&mut self) {

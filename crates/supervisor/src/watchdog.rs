@@ -52,7 +52,7 @@ pub(crate) fn run(socket: OwnedFd) -> io::Result<()> {
     sys::become_subreaper();
     let (probe, mut queries) = UnixStream::pair()?;
     let mut tree = Tree::new(Parents::find(&settings.meter).create());
-    let (watchdog, startup_ns) = (sys::pidfd(sys::pid()), sys::own_cpu_ns());
+    let startup_ns = sys::own_cpu_ns();
     let supervisor = match sys::fork() {
         Ok(0) => {
             drop(queries);
@@ -60,7 +60,6 @@ pub(crate) fn run(socket: OwnedFd) -> io::Result<()> {
                 channel,
                 cgroup: tree.cgroup,
                 maxwell,
-                watchdog,
                 signal_probe: Some(SignalProbe(probe)),
                 mask,
                 relays_output: false,
@@ -77,7 +76,7 @@ pub(crate) fn run(socket: OwnedFd) -> io::Result<()> {
             return Err(error);
         }
     };
-    drop((probe, maxwell, watchdog));
+    drop((probe, maxwell));
     let _ = release_files(&[channel.as_raw_fd(), queries.as_raw_fd()]);
     lower_oom_score();
     sys::join_process_group(settings.process_group);

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
 
-from maxwell.errors import ConfigError, choices_hint
+from maxwell.errors import ConfigError, MaxwellError, choices_hint
 from maxwell.executor.cgroups import KILL_TIMEOUT_S, METERS, Cgroup
 from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
 from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, encode, send
@@ -277,7 +277,8 @@ class SupervisorHandle(SupervisorChannel):
         process: the watchdog, which is the supervisor's parent.
 
     Raises:
-        OSError: the supervisor cannot be started, or `cwd` is not a directory.
+        MaxwellError: MX1901 if the supervisor cannot be executed.
+        OSError: no process can be created, or `cwd` is not a directory.
     """
 
     def __init__(
@@ -304,8 +305,14 @@ class SupervisorHandle(SupervisorChannel):
                 pass_fds=() if inherits else (remote,),
                 process_group=0,
             )
-        except OSError:
+        except OSError as error:
             os.close(own)
+            if error.filename == SUPERVISOR_PATH:
+                raise MaxwellError(
+                    f"failed to start {SUPERVISOR_PATH}: {error.strerror}",
+                    code="MX1901",
+                    hint="reinstall Maxwell, or run `make build` in a checkout",
+                ) from None
             raise
         finally:
             os.close(remote)
