@@ -8,7 +8,7 @@ import pytest
 
 import maxwell
 from maxwell.api.models import NewGrant, Submission
-from maxwell.cli.app import run_command_line
+from maxwell.cli import main
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, NodeError
 from support.program import await_true
@@ -151,6 +151,6 @@ def test_ps_names_a_job_for_its_holder_and_the_operator(operator, tenants, monke
     monkeypatch.setenv("MAXWELL_NODE", operator.address.socket)
     for client, pids in ((operator, [pid]), (alice, [pid]), (bob, [])):
         monkeypatch.setenv("MAXWELL_GRANT", client.address.grant)
-        code = run_command_line(["ps", "--json", "listed"])
+        code = main(["ps", "--json", "listed"])
         listed = json.loads(capsys.readouterr().out or "[]")
         assert ([process["pid"] for process in listed], bool(code)) == (pids, not pids)

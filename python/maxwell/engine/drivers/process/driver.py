@@ -396,9 +396,10 @@ class ProcessDriver(CommandDriver):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Sends SIGTERM to commands that are low on funds; kills them after the grace period."""
         now_ns = self._engine.clock.elapsed_ns
+        trees = [*filter(None, map(self._trees.get, slots))]
         if self._tariff.is_due(now_ns):
-            self._update_tariff(now_ns)
-        for tree in filter(None, map(self._trees.get, slots)):
+            self._update_tariff(trees, now_ns)
+        for tree in trees:
             if tree.is_over:
                 continue
             if tree.supervisor.is_asleep and slots[tree.entry.pid].cpu_ns != tree.woken_at_ns:
@@ -418,9 +419,9 @@ class ProcessDriver(CommandDriver):
         if status := stop_status(tree.entry, now_ns) or self._low_purse(tree.entry):
             tree.monitor.terminate(status, now_ns)
 
-    def _update_tariff(self, now_ns: int) -> None:
+    def _update_tariff(self, settled: list[CommandTree], now_ns: int) -> None:
         """Measures the power of a busy core and sends it to the workers."""
-        for tree in self._trees.values():
+        for tree in settled:
             self._label_energy(tree)
         self._tariff.update(self._engine.energy.read(), now_ns)
         if self._trees:
