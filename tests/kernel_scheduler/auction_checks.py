@@ -47,6 +47,7 @@ def test_smoke_race_matches_the_reference():
 
 
 def test_wins_and_prices_match_the_reference_on_two_cpus():
+    """An account that bids on two CPUs has half of its rate on each."""
     with Testbed(cpus=[0, 1], trace_capacity=TRACE_CAPACITY) as bed:
         on_both, boosted = bed.job(4), bed.job(2, quality=2)
         jobs = {
@@ -56,8 +57,9 @@ def test_wins_and_prices_match_the_reference_on_two_cpus():
         for cpu, group in jobs.items():
             bed.spawn("yield_cpu", *(job.cgroup for job in group), cpus=[cpu])
         trace = race(bed, 30_000)
+    qualities_ppm = {boosted.slot: 2 * PPM, on_both.slot: math.ceil(0.5**0.25 * PPM)}
     for cpu, group in jobs.items():
-        assert_matches_reference(trace, cpu, group, 30_000, {boosted.slot: 2 * PPM})
+        assert_matches_reference(trace, cpu, group, 30_000, qualities_ppm)
 
 
 def test_descendant_cgroups_share_one_bid():

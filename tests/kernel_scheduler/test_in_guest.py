@@ -41,8 +41,14 @@ def test_vectors_race_billing_and_node(run_checks):
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(
     ("module", "selection"),
-    [("auction", ""), ("billing", "two_cpus or exhausted"), ("watchdog", ""), ("node", "two_cpus")],
-    ids=["auction", "billing", "watchdog", "node"],
+    [
+        ("auction", ""),
+        ("billing", "two_cpus or exhausted"),
+        ("market", ""),
+        ("watchdog", ""),
+        ("node", "two_cpus"),
+    ],
+    ids=["auction", "billing", "market", "watchdog", "node"],
 )
 def test_with_two_cpus(run_checks, module, selection):
     run_checks(SCHED_EXT_HOST, [module], selection)

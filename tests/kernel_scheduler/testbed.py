@@ -98,13 +98,16 @@ class Testbed:
         self._cgroups.append(path)
         return path
 
-    def job(self, bid: float, *, quality: float = 1, account: int | None = None) -> Job:
+    def job(
+        self, bid: float, *, quality: float = 1, account: int | None = None, cores: int = 0
+    ) -> Job:
         """Registers an empty cgroup that bids a multiple of the reserve price.
 
-        By default, the job has an account of its own.
+        By default, the job has an account of its own, and may use all CPUs at once.
         """
         cgroup, bid_ppm = self.cgroup(), round(bid * RESERVE_PPM)
-        slot = self.scheduler.register(cgroup, account or 1_000 + len(self._cgroups))
+        account = account or 1_000 + len(self._cgroups)
+        slot = self.scheduler.register(cgroup, account, cores or len(self.cpus))
         self.maps.set_allowance(slot, UNLIMITED)
         self.maps.set_bid(slot, bid_ppm, RESERVE_PPM, round(quality * PPM))
         return Job(cgroup, slot, bid_ppm)

@@ -128,7 +128,8 @@ class BpfObject:
         return value.raw
 
     def update(self, name: str, key: bytes, value: bytes) -> None:
-        """Inserts or replaces an element of a map."""
+        """Inserts or replaces an element of a map. A short value is padded with zeros."""
+        value = value.ljust(self.value_bytes(name), b"\0")
         action = f"update the BPF map {name}"
         _call(action, "bpf_map_update_elem", self.descriptor(name), key, value, 0)
 
@@ -140,9 +141,13 @@ class BpfObject:
         """Attaches a `struct_ops` map until this object is closed or the process exits."""
         self._link = _call("attach the BPF program", "bpf_map__attach_struct_ops", self._map(name))
 
+    def detach(self) -> None:
+        """Reverses `attach`. The maps keep their contents. Idempotent."""
+        library().bpf_link__destroy(self._link)  # Ignores a null pointer.
+        self._link = 0
+
     def close(self) -> None:
         """Detaches and unloads the programs. Idempotent."""
-        # Both functions ignore null pointers.
-        library().bpf_link__destroy(self._link)
+        self.detach()
         library().bpf_object__close(self.handle)
-        self._link = self.handle = 0
+        self.handle = 0

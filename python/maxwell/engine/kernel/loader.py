@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from maxwell._native import BPF_JOB_SLOTS, SchedulerMaps
 from maxwell.engine.kernel.libbpf import BpfError, BpfObject, possible_cpu_count
+from maxwell.engine.kernel.topology import read_places
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -53,8 +54,12 @@ class BpfScheduler:
         cell_config: the value of `kernel` in each cell's configuration.
     """
 
-    def __init__(self, program: BpfObject, cells: int, cpu_count: int, trace_capacity: int) -> None:
+    def __init__(
+        self, program: BpfObject, cpus: Sequence[int], cpu_count: int, trace_capacity: int
+    ) -> None:
         self._program = program
+        self._cpus = cpus
+        self._cpu_count = cpu_count
         descriptor = program.descriptor
         self.descriptors = (
             *(descriptor(".bss"), descriptor("jobs")),
@@ -71,8 +76,9 @@ class BpfScheduler:
             },
             "first_worker_slot": _FIRST_WORKER_SLOT,
         }
-        first_job_slot = _FIRST_WORKER_SLOT + cells
+        first_job_slot = _FIRST_WORKER_SLOT + len(cpus)
         for slot in range(_FIRST_WORKER_SLOT, first_job_slot):
+            self._limit_cores(slot, 1)
             self.maps.register(slot, slot, _WORKER_ACCOUNT)
         self._slots = _IndexPool(first_job_slot)
         self._bidders = _IndexPool(first_job_slot)
@@ -94,7 +100,7 @@ class BpfScheduler:
         """Replaces Linux's scheduler on all CPUs.
 
         Args:
-            cpus: the CPU of each cell.
+            cpus: the CPU of each cell. Jobs run only on these.
             seed: the 16-byte seed of the auction's draws.
             temperature_log2: the exponent `m` of the temperature `2**-m`.
             slice_ns: CPU time per win.
@@ -106,17 +112,43 @@ class BpfScheduler:
         cpu_count = possible_cpu_count()
         program = BpfObject(OBJECT_PATH)
         try:
-            program.resize("cores", cpu_count)
+            for name in ("cores", "places", "domains", "cell_cpus"):
+                program.resize(name, cpu_count)
             program.resize("timers", cpu_count + 1)
             program.resize("trace", max(trace_capacity, 1))
             program.load()
-            scheduler = cls(program, len(cpus), cpu_count, trace_capacity)
+            scheduler = cls(program, cpus, cpu_count, trace_capacity)
             scheduler.maps.configure(seed, temperature_log2, slice_ns)
-            program.attach("maxwell")
+            scheduler.attach()
         except BaseException:
             program.close()
             raise
         return scheduler
+
+    def attach(self) -> None:
+        """Attaches the scheduler to the CPUs that are online now. Jobs survive an ejection.
+
+        Raises:
+            BpfError: Linux rejected the scheduler, for example because another one is attached.
+        """
+        self._program.detach()
+        places = read_places(self._cpu_count)
+        usable = sorted((places[cpu].domain, cpu) for cpu in self._cpus if places[cpu].is_online)
+        for cpu, (domain, node, _) in enumerate(places):
+            self._set("places", cpu, struct.pack("=IiI", domain, node, (domain, cpu) in usable))
+        for position, (_, cpu) in enumerate(usable):
+            self._set("cell_cpus", position, struct.pack("=I", cpu))
+        sizes, first = Counter(domain for domain, _ in usable), 0
+        for domain in range(max(place.domain for place in places) + 1):
+            self._set("domains", domain, struct.pack("=II", first, sizes[domain]))
+            first += sizes[domain]
+        self._program.attach("maxwell")
+
+    def _set(self, array: str, index: int, value: bytes) -> None:
+        self._program.update(array, struct.pack("=I", index), value)
+
+    def _limit_cores(self, slot: int, cores: int) -> None:
+        self._set("demands", slot, struct.pack("=q", cores))
 
     def __enter__(self) -> Self:
         return self
@@ -137,8 +169,8 @@ class BpfScheduler:
         text = self._program.lookup("dump", struct.pack("=I", 0))
         return text.partition(b"\0")[0].decode(errors="replace")
 
-    def register(self, cgroup: Path, account: int) -> int:
-        """Makes a cgroup and its descendants a job, and returns the job's slot.
+    def register(self, cgroup: Path, account: int, cores: int) -> int:
+        """Makes a cgroup and its descendants a job on at most `cores` CPUs, and returns its slot.
 
         Jobs of one account share a bidder. The tasks are system tasks until the job has a bid.
 
@@ -154,6 +186,7 @@ class BpfScheduler:
         self._account_jobs[account] += 1
         self._slot_accounts[slot] = account
         try:
+            self._limit_cores(slot, cores)
             self._program.update("cgroup_slots", key, struct.pack("=I", slot))
         except BpfError:
             self.free(slot)

@@ -107,7 +107,8 @@ class KernelCellPool(CellPool):
             _log.warning("a command uses the freezer, because it has no cgroup v2 directory")
             return None
         try:
-            return _Job(self._bpf.register(Path(cgroup), account), cgroup)
+            cores = cast("int", tree.get("cores", len(self.cells)))
+            return _Job(self._bpf.register(Path(cgroup), account, cores), cgroup)
         except (BpfError, OSError) as error:
             if os.path.isdir(cgroup):  # Otherwise the command has already exited.
                 _log.warning("a command uses the freezer, because registration failed: %s", error)

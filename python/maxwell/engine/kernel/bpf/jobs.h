@@ -2,10 +2,11 @@
 /* Enters jobs in a CPU's auction, selects winners and charges them.
  *
  * Each job has one dispatch queue. A queued task is offered to a few of the CPUs that it may run
- * on, and the job bids on every CPU that has an offer.
+ * on, and the job bids on every CPU that has an offer. While CPUs are scarce, those bids stand
+ * until the task sleeps, so that a job wins in proportion to its rate whether it runs or waits.
  */
 #pragma once
-#include "maps.h"
+#include "core_limit.h"
 
 #define PPM 1000000
 /* An advance is CPU time that a job receives without winning, and repays by forfeiting wins. */
@@ -14,10 +15,19 @@
 /* A job's overdue tasks share this many full advances, so more threads gain little. */
 #define ADVANCES_PER_SWEEP 8
 #define DEBT_SLICES_MAX 8
+/* A job that has saved this many wins is using all the CPU time that it can. */
+#define SAVED_WINS_MAX 16
 #define SWEEP_NS 2000000000ull
 
 INLINE bool is_managed(struct job *job) { return job->is_registered && job->is_managed; }
 INLINE s64 unspent_cost(struct job *job) { return job->allowance - job->cost; }
+
+INLINE bool may_bid(struct core *core, struct job *job, u64 slot)
+{
+    bool can_pay = slot == core->worker_slot || unspent_cost(job) > 0;
+    bool is_expired = job->expiry_ns && bpf_ktime_get_boot_ns() >= job->expiry_ns;
+    return core->has_cell && is_managed(job) && can_pay && !is_expired && job->bid_ppm;
+}
 
 INLINE u64 clamp_price(struct job *job, u64 price_ppm)
 {
@@ -72,7 +82,79 @@ GLOBAL int withdraw_offers(struct task *task)
     return 0;
 }
 
+/* Adds `change` to the number of a job's standing bids on a CPU. */
+GLOBAL int count_standing_bid(u32 cpu, u64 slot, s32 change)
+{
+    struct core *core = core_of(cpu);
+    if (!core)
+        return 0;
+    __sync_fetch_and_add(standing_at(core, slot), change);
+    return slot_set_add(&core->changed, slot);
+}
+
+GLOBAL int withdraw_standing_bids(struct task *task)
+{
+    if (!task || !task->standing_slot)
+        return 0;
+    for (int i = 0; i < RIVAL_CPUS_MAX; i++) {
+        count_standing_bid(task->rival_cpus[i] - 1, task->standing_slot, -1);
+        task->rival_cpus[i] = 0;
+    }
+    count_standing_bid(task->standing_home, task->standing_slot, -1);
+    task->standing_slot = SYSTEM;
+    return 0;
+}
+
+/* Returns whether a job has a queued task that a further CPU could run. */
+GLOBAL u32 wants_cpu(u32 slot)
+{
+    struct job *job = slot ? job_at(slot) : 0;
+    struct demand *demand = demand_at(slot);
+    return job && demand && READ_ONCE(job->queued_tasks) && demand->cpus_allowed > 1 &&
+           has_free_core(demand);
+}
+
+/* Returns a job that is waiting for other CPUs, from the nearest domain that has one, or SYSTEM. */
+GLOBAL u32 take_from_backlog(u32 own_domain)
+{
+    u32 i, j, count = settings.domain_count;
+    FOR_RANGE(i, count) {
+        struct domain *domain = domain_at((own_domain + i) % count);
+        if (!domain)
+            break;
+        FOR_RANGE(j, JOBS_MAX) {
+            if (!READ_ONCE(domain->backlog.summary))
+                break;
+            u32 slot = slot_set_take(&domain->backlog);
+            if (wants_cpu(slot))
+                return slot;
+        }
+    }
+    return SYSTEM;
+}
+
 /* --- bidding -------------------------------------------------------------------------------- */
+
+/* Divides an account's rate among the CPUs on which it bids, so that more tasks gain nothing. CPUs
+ * enter a bid only at their next decision, so those of one task's offers are counted in advance. */
+GLOBAL u64 divided_rate(u64 log_rate, u64 bidder, u32 slot)
+{
+    struct demand *demand = demand_at(slot);
+    u64 offers = demand ? min(min(demand->cpus_allowed, settings.cell_count), OFFERS_MAX) : 1;
+    u64 cpus = max(READ_ONCE(*bidding_cpus_of(bidder)), offers);
+    if (cpus <= 1)
+        return log_rate;
+    u64 level = LN2_Q64 >> 13; /* in the unit of `neg_ln` */
+    return log_rate - min((neg_ln(1) - neg_ln(cpus) + level / 2) / level, log_rate);
+}
+
+INLINE void set_contender(struct core *core, struct ring_entry *entry, bool is_contender)
+{
+    u32 change = is_contender - entry->is_contender;
+    entry->is_contender = is_contender;
+    account_at(core, entry->bidder)->contenders += change;
+    core->contenders += change;
+}
 
 /* Submits the bid of an account's next job, or withdraws the account if it has none. */
 INLINE int submit_bid(struct core *core, u64 bidder)
@@ -81,7 +163,7 @@ INLINE int submit_bid(struct core *core, u64 bidder)
     struct job *job = head ? job_at(head) : 0;
     if (!job)
         return auction_sleep(&core->auction, bidder);
-    return auction_wake(&core->auction, bidder, job->log_rate);
+    return auction_wake(&core->auction, bidder, divided_rate(job->log_rate, bidder, head));
 }
 
 GLOBAL int leave_ring(struct core *core, u64 slot)
@@ -95,11 +177,14 @@ GLOBAL int leave_ring(struct core *core, u64 slot)
     struct account *account = account_at(core, bidder);
     entry_at(core, entry->previous)->next = entry->next;
     entry_at(core, entry->next)->previous = entry->previous;
+    set_contender(core, entry, false);
     entry->bidder = 0;
     if (core->winner == slot)
         core->winner = SYSTEM;
     if (account->head == slot)
         account->head = entry->next == slot ? SYSTEM : entry->next;
+    if (!account->head)
+        __sync_fetch_and_add(bidding_cpus_of(bidder), -1);
     return submit_bid(core, bidder);
 }
 
@@ -125,6 +210,7 @@ GLOBAL int join_ring(struct core *core, u64 slot, u64 bidder, u64 account_id)
         *account = (struct account){};
     }
     account->head = entry->previous = entry->next = slot;
+    __sync_fetch_and_add(bidding_cpus_of(bidder), 1);
     return 0;
 }
 
@@ -144,7 +230,8 @@ GLOBAL int mark_overdue(struct core *core, u64 slot, u32 count)
 GLOBAL int refresh_job(struct core *core, u64 slot)
 {
     struct job *job = slot ? job_at(slot) : 0;
-    if (!core || !job)
+    struct demand *demand = demand_at(slot);
+    if (!core || !job || !demand)
         return 0;
     core->auction.operations++;
     u64 waiting = READ_ONCE(*waiting_at(core, slot)), bidder = job->bidder;
@@ -153,14 +240,17 @@ GLOBAL int refresh_job(struct core *core, u64 slot)
         mark_overdue(core, slot, waiting + (waiting >> 32));
         return leave_ring(core, slot);
     }
-    bool can_pay = slot == core->worker_slot || unspent_cost(job) > 0;
-    bool is_expired = job->expiry_ns && bpf_ktime_get_boot_ns() >= job->expiry_ns;
-    if (!can_pay || is_expired || !job->bid_ppm || !(waiting || slot == core->previous_job))
+    bool has_task = waiting || slot == core->previous_job || slot == core->invited_job;
+    if (!(has_task || READ_ONCE(*standing_at(core, slot))) || !may_bid(core, job, slot))
         return leave_ring(core, slot);
     if (entry_at(core, slot)->bidder != bidder) {
         leave_ring(core, slot);
         join_ring(core, slot, bidder, job->account);
     }
+    if (waiting)
+        watch_job(demand, core->cpu);
+    bool has_core = slot == core->held_job || has_free_core(demand);
+    set_contender(core, entry_at(core, slot), has_task && has_core);
     return submit_bid(core, bidder);
 }
 
@@ -210,7 +300,31 @@ GLOBAL int trace_decision(struct core *core, u64 cpu, u64 winner, u64 runner_up)
     return 0;
 }
 
-/* Auctions a slice. Leaves `core.winner` unset if the win repays a debt. */
+INLINE void begin_slice(struct core *core, u32 slot, struct account *account, u64 price_ppm)
+{
+    core->winner = slot;
+    core->is_resumed = false;
+    core->price_ppm = account->price_ppm = price_ppm;
+    account->remaining_ns = settings.slice_ns;
+}
+
+/* Gives the job that has just run a slice that it won on another CPU, if it has a rival here. */
+GLOBAL u32 spend_saved_win(struct core *core)
+{
+    u32 slot = core ? core->previous_job : SYSTEM;
+    struct demand *demand = slot ? demand_at(slot) : 0;
+    struct job *job = job_at(slot);
+    if (!core || !demand || !job || core->needs_auction || core->contenders < 2 ||
+        !entry_at(core, slot)->is_contender || READ_ONCE(demand->saved_wins) <= 0)
+        return false;
+    __sync_fetch_and_add(&demand->saved_wins, -1);
+    notify_watchers(slot);
+    struct account *account = account_at(core, job->bidder);
+    begin_slice(core, slot, account, clamp_price(job, demand->saved_price_ppm));
+    return true;
+}
+
+/* Auctions a slice. Leaves `core.winner` unset if the win repays a debt or is saved. */
 GLOBAL int decide(struct core *core, u64 cpu)
 {
     if (!core)
@@ -220,9 +334,22 @@ GLOBAL int decide(struct core *core, u64 cpu)
     struct account *account = account_at(core, bidder);
     u32 slot = account->head;
     struct job *job = job_at(slot);
-    if (!job)
+    struct demand *demand = demand_at(slot);
+    if (!job || !demand)
         return 0;
-    u64 price_ppm = auction_price(auction, job->level, runner_up);
+    bool is_contender = entry_at(core, slot)->is_contender;
+    if (!is_contender && (core->contenders < 2 || READ_ONCE(demand->saved_wins) >= SAVED_WINS_MAX ||
+                          !may_bid(core, job, slot))) {
+        watch_job(demand, cpu);
+        leave_ring(core, slot);
+        /* The job may have left its limit before this CPU began to watch it. */
+        if (READ_ONCE(*waiting_at(core, slot)) && has_free_core(demand))
+            slot_set_add(&core->changed, slot);
+        return 0;
+    }
+    /* There is no premium unless the win keeps another account waiting. */
+    bool is_contested = core->contenders > account->contenders;
+    u64 price_ppm = is_contested ? auction_price(auction, job->level, runner_up) : 0;
     core->price_ppm = account->price_ppm = clamp_price(job, price_ppm);
     core->decisions++;
     __sync_fetch_and_add(&job->wins, 1);
@@ -232,9 +359,13 @@ GLOBAL int decide(struct core *core, u64 cpu)
         account->debt_ns -= settings.slice_ns;
         return 0;
     }
-    core->winner = slot;
-    core->is_resumed = false;
-    account->remaining_ns = settings.slice_ns;
+    if (is_contender || wants_cpu(slot)) {
+        core->needs_auction = false;
+        begin_slice(core, slot, account, core->price_ppm);
+    } else {
+        demand->saved_price_ppm = core->price_ppm;
+        __sync_fetch_and_add(&demand->saved_wins, 1);
+    }
     account->head = entry_at(core, slot)->next;
     return submit_bid(core, bidder);
 }

@@ -11,6 +11,7 @@
 #define MAP_NUMBER(name, value) int (*name)[value]
 #define MAP_TYPE(name, type) type *name
 #define RELOCATABLE __attribute__((preserve_access_index))
+#define FIELD_EXISTS(field) __builtin_preserve_field_info(field, 2)
 
 struct kernfs_node { u64 id; } RELOCATABLE;
 struct cgroup { int level; struct kernfs_node *kn; } RELOCATABLE;
@@ -25,6 +26,7 @@ struct task_struct {
     struct sched_entity se;
     struct sched_ext_entity scx;
     struct css_set *cgroups;
+    struct rcu_node *rcu_blocked_node; /* only in preemptible kernels */
 } RELOCATABLE;
 struct scx_exit_info { const char *reason; char *msg, *dump; } RELOCATABLE;
 struct bpf_timer { u64 opaque[2]; } __attribute__((aligned(8)));
@@ -46,11 +48,13 @@ struct sched_ext_ops {
 #define BPF_LOCAL_STORAGE_GET_F_CREATE 1
 #define CLOCK_MONOTONIC 1
 #define ENOMEM 12
+#define EBUSY 16
 #define TASK_UNINTERRUPTIBLE 2
 #define PF_EXITING 4
 #define SCX_TASK_QUEUED 1
 #define SCX_OPS_ENQ_LAST 2
 #define SCX_OPS_ENQ_EXITING 4
+#define SCX_WAKE_SYNC 16
 #define SCX_ENQ_WAKEUP 1
 #define SCX_DEQ_SLEEP 1
 #define SCX_KICK_IDLE 1
@@ -60,20 +64,28 @@ struct sched_ext_ops {
 
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static u64 (*const bpf_ktime_get_ns)(void) = (void *)5;
+static u32 (*const bpf_get_prandom_u32)(void) = (void *)7;
+static u32 (*const bpf_get_smp_processor_id)(void) = (void *)8;
 static long (*const bpf_probe_read_kernel_str)(void *to, u32 size, const void *from) = (void *)115;
 static u64 (*const bpf_ktime_get_boot_ns)(void) = (void *)125;
 static void *(*const bpf_task_storage_get)(void *map, struct task_struct *, void *initial,
                                            u64 flags) = (void *)156;
+static struct task_struct *(*const bpf_get_current_task_btf)(void) = (void *)158;
 static long (*const bpf_timer_init)(struct bpf_timer *, void *map, u64 clock) = (void *)169;
 static long (*const bpf_timer_set_callback)(struct bpf_timer *, void *callback) = (void *)170;
 static long (*const bpf_timer_start)(struct bpf_timer *, u64 ns, u64 flags) = (void *)171;
 
 extern struct cgroup *bpf_cgroup_ancestor(struct cgroup *, int level) KFUNC;
 extern void bpf_cgroup_release(struct cgroup *) KFUNC;
-extern u32 bpf_cpumask_any_distribute(const struct cpumask *) KFUNC;
+extern bool bpf_cpumask_intersects(const struct cpumask *, const struct cpumask *) KFUNC;
+extern bool bpf_cpumask_test_cpu(u32 cpu, const struct cpumask *) KFUNC;
 extern u32 scx_bpf_cpuperf_cur(s32 cpu) KFUNC;
 extern void scx_bpf_cpuperf_set(s32 cpu, u32 performance) KFUNC;
 extern s32 scx_bpf_create_dsq(u64 queue, s32 node) KFUNC;
+extern const struct cpumask *scx_bpf_get_idle_cpumask(void) KFUNC;
+extern const struct cpumask *scx_bpf_get_idle_smtmask(void) KFUNC;
+extern void scx_bpf_put_idle_cpumask(const struct cpumask *) KFUNC;
+extern bool scx_bpf_test_and_clear_cpu_idle(s32 cpu) KFUNC;
 extern void scx_bpf_kick_cpu(s32 cpu, u64 flags) KFUNC;
 extern s32 scx_bpf_pick_idle_cpu(const struct cpumask *, u64 flags) KFUNC;
 extern s32 scx_bpf_select_cpu_dfl(struct task_struct *, s32 previous, u64 flags,
