@@ -1,7 +1,8 @@
-"""Runs the same commands on one CPU under the default scheduler, the freezer or the BPF one."""
+"""Runs the same commands under the default scheduler, the freezer or the BPF one."""
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
@@ -30,11 +31,15 @@ class Job(NamedTuple):
     weight: int = 100
 
 
-def run_jobs(scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = ()) -> list[bytes]:
+def run_jobs(
+    scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = (), cpus: int | None = None
+) -> list[bytes]:
     """Starts all jobs at once, and returns the output of `jobs`. Then kills `background`.
 
-    The file `started_at` in the jobs' directory holds the monotonic time of their start.
+    The jobs share the first `cpus` CPUs, or all of them. The file `started_at` in their directory
+    holds the monotonic time of their start.
     """
+    allowed = sorted(os.sched_getaffinity(0))[:cpus]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="maxwell-bench-")))
         everything = [*jobs, *background]
@@ -42,7 +47,9 @@ def run_jobs(scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = ()
             os.mkfifo(directory / name)
         (directory / "ready").touch()
         launch = stack.enter_context(
-            _cgroups(directory) if scheduler == "default" else _node(directory, scheduler)
+            _cgroups(directory, allowed)
+            if scheduler == "default"
+            else _node(directory, scheduler, len(allowed))
         )
         for index, job in enumerate(everything):
             launch(job._replace(argv=["sh", "-c", _WRAPPER, str(index), *job.argv]))
@@ -59,17 +66,23 @@ def run_jobs(scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = ()
 
 
 @contextmanager
-def _node(directory: Path, scheduler: str) -> Generator[Callable[[Job], object]]:
-    with LocalNode(["--scheduler", scheduler, "--cells", "1", "--budget", "10 MJ"]) as node:
-        yield lambda job: node.submit(job.argv, cwd=directory, funds="50 kJ", bid=job.bid)
+def _node(directory: Path, scheduler: str, cells: int) -> Generator[Callable[[Job], object]]:
+    with LocalNode(["--scheduler", scheduler, "--cells", str(cells), "--budget", "10 MJ"]) as node:
+        accounts = (f"account-{number}" for number in itertools.count())
+
+        def launch(job: Job) -> None:
+            account = next(accounts)
+            node.open_account(account, funds="5 kJ")
+            node.submit(job.argv, cwd=directory, account=account, funds="5 kJ", bid=job.bid)
+
+        yield launch
         # After an ejection, the figures would be the freezer's.
         if scheduler == "kernel":
-            state = Path("/sys/kernel/sched_ext/state").read_text()
-            assert state == "enabled\n", "Linux ejected the scheduler"
+            assert not node.info().scheduler_ejections, "Linux ejected the scheduler"
 
 
 @contextmanager
-def _cgroups(directory: Path) -> Generator[Callable[[Job], object]]:
+def _cgroups(directory: Path, cpus: Sequence[int]) -> Generator[Callable[[Job], object]]:
     controllers = CGROUP_ROOT / "cgroup.subtree_control"
     if not os.access(controllers, os.W_OK) or "cpu" not in controllers.read_text().split():
         sys.exit(f"bench: this benchmark needs root, and the cpu controller in {controllers}")
@@ -83,7 +96,7 @@ def _cgroups(directory: Path) -> Generator[Callable[[Job], object]]:
         (cgroup / "cpu.weight").write_text(str(job.weight))
         children.append(subprocess.Popen(job.argv, cwd=directory))
         (cgroup / "cgroup.procs").write_text(str(children[-1].pid))
-        os.sched_setaffinity(children[-1].pid, {min(os.sched_getaffinity(0))})
+        os.sched_setaffinity(children[-1].pid, cpus)
 
     try:
         (parent / "cgroup.subtree_control").write_text("+cpu")
