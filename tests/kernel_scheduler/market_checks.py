@@ -2,13 +2,11 @@
 
 import os
 import time
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
 from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import Testbed, cpu_stat_ns
+from kernel_scheduler.testbed import Testbed, cpu_stat_ns, second_cpu_offline
 from maxwell.engine.kernel import loader
 from maxwell.engine.kernel.topology import Place
 
@@ -141,16 +139,6 @@ def test_pinned_and_unpinned_system_tasks_both_run():
         time.sleep(2)
         used = [cpu_stat_ns(x) - ns for x, ns in zip((pinned, unpinned), before, strict=True)]
     assert used[0] / sum(used) == pytest.approx(0.5, abs=0.15)
-
-
-@contextmanager
-def second_cpu_offline():
-    switch = Path("/sys/devices/system/cpu/cpu1/online")
-    switch.write_text("0")
-    try:
-        yield
-    finally:
-        switch.write_text("1")
 
 
 def test_jobs_continue_when_the_scheduler_is_attached_again_after_hotplug():

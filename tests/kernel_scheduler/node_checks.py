@@ -11,9 +11,9 @@ import json
 import os
 import signal
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,12 +21,14 @@ import pytest
 
 from daemon.daemon_process import DaemonProcess
 from kernel_scheduler.guard import require_outer_guest
+from kernel_scheduler.testbed import second_cpu_offline
 from maxwell._native import Slots
 from maxwell.audit.run import audit_folder
 from maxwell.cli.doctor_checks import check_kernel_scheduler
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import HostPaths
 from maxwell.engine.kernel.capabilities import CAP_BPF, CAP_PERFMON, PR_CAP_AMBIENT
+from maxwell.errors import NodeError
 from maxwell.executor.process_tree import parent_pid
 from support.program import await_true, cells_of, children_of, command_cell_of, maxwell
 
@@ -110,7 +112,8 @@ class Node(DaemonProcess):
             handle = self.client.process(process.name)
             for _ in range(2):  # The second request skips the grace period.
                 if handle.info().outcome is None:
-                    handle.kill()
+                    with suppress(NodeError):  # It has just exited.
+                        handle.kill()
             handle.wait()
         for account in self.client.accounts():
             if account.name != "default":
@@ -427,12 +430,75 @@ def test_multi_core_job_on_two_cpus(tmp_path: Path) -> None:
         for pid in workers:  # The first field of schedstat is the CPU time in ns.
             assert int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) > 200_000_000
         assert len(workers) == 2
-        assert not list(Path("/dev/shm").glob(f"maxwell-{node.pid}-*/cores-*"))
         Path("/proc/sysrq-trigger").write_text("S")
         wait_until("the ejection is seen", lambda: node.client.info().scheduler == "freezer")
         job.await_progress(500_000)
         job.assert_billed_accurately()
         late = Job(node, "late", f"({SPIN}) & {SPIN}", bid=2, cores=2)
         late.await_progress(1_000_000)
-        assert list(Path("/dev/shm").glob(f"maxwell-{node.pid}-*/cores-*"))
         late.assert_billed_accurately()
+
+
+def mean_rate(read_s: Callable[[], float]) -> float:
+    """Returns how fast a number of CPU seconds grows during the next three seconds."""
+    start_s, before_s = time.monotonic(), read_s()
+    time.sleep(3)
+    return (read_s() - before_s) / (time.monotonic() - start_s)
+
+
+def idle_s() -> float:
+    return float(Path("/proc/uptime").read_text().split()[1])
+
+
+def test_job_may_use_any_cpu_but_only_its_cores_at_once_on_two_cpus(tmp_path: Path) -> None:
+    with audited_node(tmp_path, cells=2) as node:
+        job = Job(node, "narrow", f"({SPIN}) & ({SPIN}) & {SPIN}", bid=4)
+        job.await_progress()
+        assert all(os.sched_getaffinity(pid) == {0, 1} for pid in job.pids())
+        assert mean_rate(lambda: job.used_us() / 1e6) < 1.05
+        job.assert_billed_accurately()
+        info = job.process.info()
+        assert info.paid_credits < 1.05 * info.energy_uj, "a free CPU costs no premium"
+
+
+def test_scheduler_is_reloaded_after_hotplug_on_two_cpus(tmp_path: Path) -> None:
+    with audited_node(tmp_path, cells=2) as node:
+
+        def await_reload(count: int) -> None:
+            wait_until("it is reloaded", lambda: len(node.events("scheduler_reloaded")) == count)
+            assert node.client.info().scheduler == "kernel"
+            for job in jobs:
+                job.await_progress(500_000)
+            for _ in range(20):  # The freezer would stop one of three jobs at any time.
+                assert not any(job.is_frozen() for job in jobs)
+                time.sleep(0.01)
+
+        terms = {"funds": "1200 mJ", "pause_reserve": "1 J", "on_broke": "pause"}
+        broke = Job(node, "broke", SPIN, bid=1, **terms)
+        wait_until("the job is paused", lambda: broke.process.info().paused)
+        jobs = [Job(node, f"early-{number}", SPIN, bid=2) for number in range(2)]
+        guests = [node.submit("samples:spin.wasm", f"guest-{n}", bid=2) for n in range(2)]
+
+        def await_guests() -> None:
+            for guest in guests:
+                end_uj = guest.info().energy_uj + 200_000
+                wait_until("the guest runs", lambda g=guest, end=end_uj: g.info().energy_uj > end)
+
+        await_guests()
+        paused_us = broke.used_us()
+        with second_cpu_offline():
+            jobs.append(Job(node, "late", SPIN, bid=2))
+            await_reload(1)
+            await_guests()
+        await_reload(2)
+        await_guests()
+        for guest in guests:
+            guest.kill()
+            guest.wait()
+        assert mean_rate(idle_s) < 0.1
+        assert broke.is_frozen()
+        assert broke.used_us() - paused_us < 2_000
+        for job in jobs:
+            job.assert_billed_accurately()
+        assert node.client.info().scheduler_ejection is None
+        assert "maxwell_scheduler_ejections_total 2" in node.metrics()

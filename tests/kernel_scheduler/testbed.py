@@ -6,8 +6,8 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -50,6 +50,17 @@ def cpu_stat_ns(cgroup: Path) -> int:
     key, microseconds = (cgroup / "cpu.stat").read_text().split()[:2]
     assert key == "usage_usec"
     return int(microseconds) * 1_000
+
+
+@contextmanager
+def second_cpu_offline() -> Generator[None]:
+    require_outer_guest()
+    switch = Path("/sys/devices/system/cpu/cpu1/online")
+    switch.write_text("0")
+    try:
+        yield
+    finally:
+        switch.write_text("1")
 
 
 class Testbed:

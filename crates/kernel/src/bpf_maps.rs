@@ -263,7 +263,7 @@ impl SchedulerMaps {
         complete.map(|row| std::array::from_fn(|field| read(row, field))).collect()
     }
 
-    /// Returns whether Linux has detached the scheduler.
+    /// Returns whether Linux has detached the scheduler, and it has not been attached again.
     #[must_use]
     pub fn is_ejected(&self) -> bool {
         self.settings.word(settings::IS_EJECTED).load(SeqCst) != 0

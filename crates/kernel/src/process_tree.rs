@@ -69,6 +69,8 @@ pub struct ProcessTree {
     pub tax_due_credits: u64,
     /// Memory that is erased when the tree exits, in bytes.
     pub held_bytes: u64,
+    /// The tree's slot in the BPF scheduler, which it keeps across ejections.
+    pub kernel_slot: Option<usize>,
     /// Set while the BPF scheduler schedules the tree.
     pub kernel_job: Option<Box<KernelJob>>,
 }
@@ -87,6 +89,7 @@ impl ProcessTree {
             is_taxed: config.erasure_tax,
             tax_due_credits: 0,
             held_bytes: 0,
+            kernel_slot: config.kernel_slot,
             kernel_job: None,
         }
     }
@@ -134,6 +137,12 @@ impl ProcessTree {
     #[must_use]
     pub fn read_cpu_ns(&self) -> Option<u64> {
         self.freezer.cpu_ns()
+    }
+
+    /// Returns the cumulative CPU time that has been charged, in ns.
+    #[must_use]
+    pub fn charged_ns(&self) -> u64 {
+        self.charged_ns
     }
 
     /// Marks CPU time that the BPF scheduler measured as charged.

@@ -335,7 +335,7 @@ impl Cell {
             }
             let decision = if self.auction.racing_len() == 0 {
                 None
-            } else if self.kernel.is_some() {
+            } else if self.has_kernel_scheduler() {
                 let Some(decision) = self.decide_with_kernel_scheduler(now) else { continue };
                 Some(decision)
             } else {

@@ -306,6 +306,8 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """The active scheduler of Linux commands and VMs: `freezer` or `kernel`."""
     scheduler_ejection: str | None = None
     """Linux's reason, if it has ejected the kernel scheduler and the freezer has taken over."""
+    scheduler_ejections: int = 0
+    """How often Linux has ejected the kernel scheduler since the daemon started."""
 
 
 class VmSupport(msgspec.Struct, kw_only=True, frozen=True):

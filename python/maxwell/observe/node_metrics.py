@@ -136,7 +136,7 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             "scheduler_ejections_total",
             "counter",
             "Number of times that Linux ejected the kernel scheduler",
-            str(int(node.scheduler_ejection is not None)),
+            str(node.scheduler_ejections),
         ),
         *_single_metric(
             "warnings_total", "counter", "Number of warnings logged", str(snapshot.warnings)

@@ -61,6 +61,7 @@ EVENTS: Final = frozenset(
         "gap_billed",
         "scheduler_ejected",
         "scheduler_fallback",
+        "scheduler_reloaded",
         "warning",
         "settled",
         "run_finished",

@@ -43,15 +43,23 @@ pub struct KernelJob {
     unbilled: Charge,
     /// The cgroup's CPU time at the last reconciliation, in ns.
     cgroup_ns: u64,
-    /// CPU time that the cgroup counted and the scheduler did not, in ns.
+    /// CPU time that the cgroup counted and the scheduler did not, in ns. It wraps around.
     unmetered_ns: u64,
 }
 
 impl KernelJob {
-    /// Creates the state of a frozen job whose counters are zero.
+    /// Creates the state of a frozen job whose counters are at `usage`, and which has already been
+    /// charged for `charged_ns` of its cgroup's CPU time.
     #[must_use]
-    pub fn new(slot: usize) -> Self {
-        Self { slot, ..Self::default() }
+    pub fn new(slot: usize, usage: JobUsage, charged_ns: u64) -> Self {
+        let unmetered_ns = charged_ns.wrapping_sub(usage.used_ns);
+        Self { slot, usage, unmetered_ns, ..Self::default() }
+    }
+
+    /// Returns whether everything up to the counters `usage` has been billed.
+    #[must_use]
+    pub fn is_settled(&self, usage: JobUsage) -> bool {
+        usage == self.usage && self.unbilled.ns == 0
     }
 
     /// Records the scheduler's counters. Returns the CPU time in ns and the wins that are new.
@@ -69,8 +77,8 @@ impl KernelJob {
     /// when its turn ends.
     pub fn reconcile(&mut self, cgroup_ns: u64, floor_ppm: u64) {
         let previous_ns = std::mem::replace(&mut self.cgroup_ns, cgroup_ns);
-        let ns = previous_ns.saturating_sub(self.usage.used_ns + self.unmetered_ns);
-        self.unmetered_ns += ns;
+        let ns = previous_ns.saturating_sub(self.usage.used_ns.wrapping_add(self.unmetered_ns));
+        self.unmetered_ns = self.unmetered_ns.wrapping_add(ns);
         let cost = saturate(u128::from(ns) * u128::from(floor_ppm) / u128::from(PPM));
         self.add(Charge { ns, cost });
     }
@@ -126,7 +134,7 @@ mod tests {
 
     #[test]
     fn overrun_is_billed_from_later_funds() {
-        let mut job = KernelJob::new(1);
+        let mut job = KernelJob::new(1, usage(0, 0), 0);
         job.record(usage(100, 300));
         assert_eq!(job.take_charge(200), Charge { ns: 66, cost: 198 });
         assert_eq!((job.unspent(2), job.allowance(2)), (0, 300));
@@ -137,7 +145,7 @@ mod tests {
 
     #[test]
     fn only_time_that_the_scheduler_missed_is_reconciled() {
-        let mut job = KernelJob::new(1);
+        let mut job = KernelJob::new(1, usage(0, 0), 0);
         job.record(usage(90, 90));
         job.reconcile(100, 2 * PPM);
         job.record(usage(100, 100));
@@ -149,8 +157,21 @@ mod tests {
     }
 
     #[test]
+    fn time_that_the_freezer_billed_is_not_billed_again() {
+        for charged_ns in [90, 500] {
+            let mut job = KernelJob::new(1, usage(100, 300), charged_ns);
+            assert!(job.is_settled(usage(100, 300)));
+            job.record(usage(110, 330));
+            job.reconcile(charged_ns + 15, PPM);
+            job.reconcile(charged_ns + 15, PPM);
+            assert!(!job.is_settled(usage(110, 330)));
+            assert_eq!(job.take_charge(u64::MAX), Charge { ns: 15, cost: 35 });
+        }
+    }
+
+    #[test]
     fn cost_counter_may_wrap() {
-        let mut job = KernelJob::new(1);
+        let mut job = KernelJob::new(1, usage(0, 0), 0);
         job.record(usage(1, u64::MAX - 4));
         job.take_charge(u64::MAX);
         assert_eq!(job.allowance(10), 5);

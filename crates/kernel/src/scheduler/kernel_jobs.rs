@@ -10,7 +10,6 @@ use super::Cell;
 use super::lease::has_expired;
 use super::tree_polling::IDLE_USAGE_DIVISOR;
 use crate::accounts::weighted_quality_ppm;
-use crate::bpf_maps::JOB_SLOTS;
 use crate::control_messages::CellEvent;
 use crate::error::{KernelError, Result};
 use crate::process::ProcessState;
@@ -23,23 +22,45 @@ const RECONCILE_NS: u64 = 100_000_000;
 const RECONCILE_NS_PER_JOB: u64 = 2_000_000;
 
 impl Cell {
-    /// Hands a new tree to the BPF scheduler, unless Linux has ejected it.
-    pub(super) fn attach_kernel_job(&self, tree: &mut ProcessTree, slot: usize) -> Result<()> {
-        if slot >= JOB_SLOTS {
-            return Err(KernelError::Protocol(format!("invalid BPF job slot {slot}")));
+    /// Hands a tree that has a slot to the BPF scheduler, unless Linux has ejected it. The tree may
+    /// then use any core, and stays frozen until its bid is submitted.
+    pub(super) fn attach_kernel_job(&mut self, index: usize) {
+        let is_attached = self.has_kernel_scheduler();
+        let (Some(kernel), Some(tree)) = (&mut self.kernel, &mut self.processes[index].tree) else {
+            return;
+        };
+        let Some(slot) = tree.kernel_slot.filter(|_| is_attached) else { return };
+        let Some(usage) = kernel.maps.usage(slot) else { return };
+        tree.set_running(false);
+        let table = &self.market.table;
+        if tree.claim.affinity.len() < table.count() {
+            tree.set_affinity(table, (0..table.count()).collect());
         }
-        tree.kernel_job = self.kernel.is_some().then(|| Box::new(KernelJob::new(slot)));
-        Ok(())
+        tree.kernel_job = Some(Box::new(KernelJob::new(slot, usage, tree.charged_ns())));
+        kernel.jobs.push(index);
     }
 
-    /// Bills every job and updates its terms.
+    /// Returns whether a job was idle, has not woken since, and need not be reconciled yet.
+    fn is_dormant(&self, index: usize, now: u64) -> bool {
+        let (Some(kernel), Some(job)) = (&self.kernel, self.processes[index].kernel_job()) else {
+            return false;
+        };
+        job.is_idle
+            && now < job.next_reconcile_ns
+            && !kernel.maps.has_queued_task(job.slot)
+            && kernel.maps.usage(job.slot).is_some_and(|usage| job.is_settled(usage))
+    }
+
+    /// Bills every job that is not dormant, and updates its terms.
     pub(super) fn poll_kernel_jobs(
         &mut self,
-        jobs: &[usize],
+        mut jobs: Vec<usize>,
         now: u64,
         interval_ns: u64,
     ) -> Result<()> {
         let reconcile_ns = RECONCILE_NS.max(jobs.len() as u64 * RECONCILE_NS_PER_JOB);
+        jobs.retain(|&index| !self.is_dormant(index, now));
+        let jobs = jobs.as_slice();
         for &index in jobs {
             self.accounts[self.processes[index].account].kernel_credits = 0;
         }
@@ -191,6 +212,21 @@ impl Cell {
             kernel.jobs.retain(|&other| other != index);
             tree.kernel_job = None;
         }
+    }
+
+    /// Bills a tree's time under the freezer, and moves it from the cell's auction to the BPF one.
+    pub(super) fn return_to_kernel_scheduler(&mut self, index: usize, now: u64) -> Result<()> {
+        if self.processes[index].tree.as_ref().is_none_or(|tree| tree.kernel_slot.is_none()) {
+            return Ok(());
+        }
+        self.dequeue_process(index);
+        self.freeze_tree(index);
+        self.processes[index].tree.as_mut().map(ProcessTree::sample);
+        if !self.settle_tree(index, now)? {
+            return Ok(());
+        }
+        self.attach_kernel_job(index);
+        self.make_ready(index, now)
     }
 
     /// Bills the time that a job ran after the ejection, and enters it in the cell's auction.

@@ -1,12 +1,12 @@
-//! A cell's connection to the BPF scheduler: its own bid, polling, and fallback to the freezer.
+//! A cell's connection to the BPF scheduler: its own bid, polling, and ejections.
 //!
-//! The BPF scheduler auctions the core between process trees and this cell's thread. The thread
-//! bids only while it has runnable Wasm guests, with their combined rate. Its own auction then
-//! divides the time that it wins.
+//! The BPF scheduler auctions each core between process trees and the thread of that core's cell.
+//! The thread bids only while it has runnable Wasm guests, with their combined rate. Its own auction
+//! then divides the time that it wins. The command cell bills the trees.
 
 use maxwell_market::{Decision, Quote};
 
-use super::Cell;
+use super::{Cell, pin};
 use crate::bpf_maps::SchedulerMaps;
 use crate::clock::thread_cpu_ns;
 use crate::control_messages::CellConfig;
@@ -22,9 +22,11 @@ const COMBINED_BID_NS: u64 = 1_000_000;
 /// Longest Wasm slice, in ns. The cell notices that it has lost the core only between slices.
 pub(super) const WASM_SLICE_NS_MAX: u64 = 2_000_000;
 
-/// State that exists while the BPF scheduler is attached.
+/// The state of a cell whose node has loaded the BPF scheduler.
 pub(super) struct KernelScheduler {
     pub(super) maps: SchedulerMaps,
+    /// False from an ejection until the scheduler is attached again. The freezer is used meanwhile.
+    is_attached: bool,
     cpu: usize,
     worker_slot: usize,
     /// The thread's current bid, and when it is next recomputed.
@@ -54,6 +56,7 @@ impl KernelScheduler {
         }
         let jobs = Vec::new();
         Ok(Some(Self {
+            is_attached: !maps.is_ejected(),
             maps,
             cpu,
             worker_slot,
@@ -71,6 +74,10 @@ impl KernelScheduler {
 }
 
 impl Cell {
+    pub(super) fn has_kernel_scheduler(&self) -> bool {
+        self.kernel.as_ref().is_some_and(|kernel| kernel.is_attached)
+    }
+
     /// Runs the cell's auction. Under the BPF scheduler, the cell must first win the core; if it
     /// has not, it yields and returns `None`.
     pub(super) fn decide_with_kernel_scheduler(&mut self, now: u64) -> Option<Decision> {
@@ -85,6 +92,13 @@ impl Cell {
             }
         }
         let Some(price_ppm) = kernel.maps.won_price_ppm(kernel.cpu, kernel.worker_slot) else {
+            // Linux unpins the thread when its CPU goes offline. It is a system task elsewhere.
+            if rustix::thread::sched_getcpu() != kernel.cpu {
+                pin(Some(kernel.cpu));
+                if rustix::thread::sched_getcpu() != kernel.cpu {
+                    return self.auction.decide();
+                }
+            }
             self.wait_as_idle(|_, _| std::thread::yield_now());
             return None;
         };
@@ -101,26 +115,38 @@ impl Cell {
         if kernel.jobs.is_empty() { u64::MAX } else { kernel.next_poll_ns }
     }
 
-    /// Bills the jobs when that is due, and falls back to the freezer after an ejection.
+    /// Bills the jobs when that is due. Moves them to the freezer after an ejection, and back.
     pub(super) fn poll_kernel_scheduler(&mut self, now: u64) -> Result<()> {
         let Some(kernel) = &mut self.kernel else { return Ok(()) };
-        if kernel.maps.is_ejected() {
-            for index in kernel.jobs.clone() {
-                self.fall_back_to_freezer(index, now)?;
-            }
-            self.kernel = None;
-            return Ok(());
+        if kernel.is_attached == kernel.maps.is_ejected() {
+            kernel.is_attached = !kernel.is_attached;
+            return self.switch_scheduler(now);
         }
         if kernel.jobs.is_empty() || now < kernel.next_poll_ns.min(self.next_epoch_ns) {
             return Ok(());
         }
         let interval_ns = now.saturating_sub(std::mem::replace(&mut kernel.polled_ns, now));
         let (jobs, start_ns) = (kernel.jobs.clone(), thread_cpu_ns());
-        self.poll_kernel_jobs(&jobs, now, interval_ns)?;
+        self.poll_kernel_jobs(jobs, now, interval_ns)?;
         let is_active = self.kernel_load().0 > 0;
         let pause_ns = POLL_NS.max((thread_cpu_ns() - start_ns) * POLL_COST_RATIO);
         if let Some(kernel) = &mut self.kernel {
             kernel.next_poll_ns = if is_active { now + pause_ns } else { u64::MAX };
+        }
+        Ok(())
+    }
+
+    fn switch_scheduler(&mut self, now: u64) -> Result<()> {
+        self.prepare_kernel_idle();
+        if let Some(bid) = &mut self.guest_bid {
+            bid.withdraw();
+        }
+        for index in self.alive.clone() {
+            if self.has_kernel_scheduler() {
+                self.return_to_kernel_scheduler(index, now)?;
+            } else if self.processes[index].kernel_job().is_some() {
+                self.fall_back_to_freezer(index, now)?;
+            }
         }
         Ok(())
     }

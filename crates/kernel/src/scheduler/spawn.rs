@@ -84,9 +84,7 @@ impl Cell {
         };
         self.by_pid.insert(pid, index);
         self.alive.push(index);
-        if let (Some(kernel), Some(_)) = (&mut self.kernel, self.processes[index].kernel_job()) {
-            kernel.jobs.push(index);
-        }
+        self.attach_kernel_job(index);
         if let Some(at_ns) = deadline {
             self.arm(index, timer_kind::DEADLINE, at_ns);
         }

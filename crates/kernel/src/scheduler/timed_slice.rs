@@ -108,7 +108,7 @@ impl Cell {
         // End the slice at the next timer so that sleeping processes wake on time.
         let next_ns = self.wheel.next_ns().min(self.next_epoch_ns).saturating_sub(start_ns);
         let has_rivals = self.guest_bid.as_ref().is_some_and(|bid| bid.has_rivals);
-        let next_ns = if self.kernel.is_some() || has_rivals {
+        let next_ns = if self.has_kernel_scheduler() || has_rivals {
             next_ns.min(WASM_SLICE_NS_MAX)
         } else {
             next_ns

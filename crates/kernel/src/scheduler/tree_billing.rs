@@ -2,6 +2,7 @@
 
 use super::Cell;
 use super::core_market::SAVED_NS_MAX;
+use crate::bpf_maps::JOB_SLOTS;
 use crate::control_messages::{CellEvent, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::Process;
@@ -17,11 +18,10 @@ impl Cell {
         if count == 0 || config.affinity.iter().any(|&core| core >= count) {
             return Err(KernelError::Protocol(format!("no cores for process {}", spawn.pid)));
         }
-        let (kernel_slot, mut tree) = (config.kernel_slot, ProcessTree::new(config, now));
-        kernel_slot.map_or(Ok(()), |slot| self.attach_kernel_job(&mut tree, slot))?;
-        if tree.kernel_job.is_some() {
-            tree.set_running(false);
+        if let Some(slot @ JOB_SLOTS..) = config.kernel_slot {
+            return Err(KernelError::Protocol(format!("invalid BPF job slot {slot}")));
         }
+        let tree = ProcessTree::new(config, now);
         let account = self.account(spawn.account, spawn.quality_ppm)?;
         let rates = RentRates {
             per_process: self.config.rent_per_process,

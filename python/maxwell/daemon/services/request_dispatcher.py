@@ -671,6 +671,7 @@ class RequestDispatcher:
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
             scheduler=engine.cell_pool.active_scheduler,
             scheduler_ejection=engine.cell_pool.ejection_reason,
+            scheduler_ejections=engine.cell_pool.ejection_count,
         )
 
 

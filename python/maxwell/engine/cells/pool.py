@@ -96,13 +96,21 @@ class CellPool:
 
     @property
     def ejection_reason(self) -> str | None:
-        """Linux's reason for ejecting the kernel scheduler, if it has."""
+        """Linux's reason for ejecting the kernel scheduler, until that is reloaded."""
         return None
 
     @property
     def ejection_dump(self) -> str:
         """Linux's diagnostics, if it has ejected the kernel scheduler for an error."""
         return ""
+
+    @property
+    def ejection_count(self) -> int:
+        """How often Linux has ejected the kernel scheduler."""
+        return 0
+
+    def reload_scheduler(self) -> None:
+        """Attaches the kernel scheduler after an ejection. Raises MX2208 if that fails."""
 
     def watch(self, source: int) -> None:
         """Registers an additional file descriptor that wakes `wait` when readable."""

@@ -134,6 +134,8 @@ class BpfScheduler:
         self._program.detach()
         places = read_places(self._cpu_count)
         usable = sorted((places[cpu].domain, cpu) for cpu in self._cpus if places[cpu].is_online)
+        if not usable:
+            raise BpfError("none of the cells' CPUs is online")
         for cpu, (domain, node, _) in enumerate(places):
             self._set("places", cpu, struct.pack("=IiI", domain, node, (domain, cpu) in usable))
         for position, (_, cpu) in enumerate(usable):

@@ -54,7 +54,7 @@ class _Job(NamedTuple):
 class KernelCellPool(CellPool):
     """Loads the kernel scheduler, and registers each command's cgroup with it.
 
-    After Linux ejects the scheduler, this class behaves like `CellPool`.
+    From an ejection until `reload_scheduler`, the cells use the freezer.
 
     Raises:
         NodeError: MX2200 to MX2207 if a requirement is unmet; MX2208 if loading fails.
@@ -74,6 +74,7 @@ class KernelCellPool(CellPool):
             clock, energy, settings={"kernel": self._bpf.cell_config}, fds=self._bpf.descriptors
         )
         self._jobs: dict[int, _Job] = {}
+        self._reloads = 0
 
     @property
     def ejection_reason(self) -> str | None:
@@ -84,15 +85,31 @@ class KernelCellPool(CellPool):
         return self._bpf.exit_dump
 
     @property
+    def ejection_count(self) -> int:
+        return self._reloads + (self.ejection_reason is not None)
+
+    @property
     def active_scheduler(self) -> SchedulerName:
         return "kernel" if self.ejection_reason is None else "freezer"
+
+    def reload_scheduler(self) -> None:
+        try:
+            self._bpf.attach()
+        except BpfError as error:
+            raise load_error(error) from error
+        self._reloads += 1
+
+    def assign(self, cores: int) -> tuple[list[int], Message]:
+        """Allows a command all of the cells' CPUs. The BPF program limits it to `cores` at once."""
+        if self.ejection_reason is not None:
+            return super().assign(cores)
+        return sorted(self._cpus), {"cores": cores, "affinity": list(range(len(self._cpus)))}
 
     def spawn(self, pid: int, cell: Cell, message: Message) -> None:
         """Registers a command's cgroup, then sends `message` to its cell."""
         tree = cast("Message | None", message.get("tree"))
         if (
             tree is not None
-            and self.ejection_reason is None
             and (job := self._register(tree, cast("int", message["account"]))) is not None
         ):
             self._jobs[pid] = job
@@ -107,7 +124,7 @@ class KernelCellPool(CellPool):
             _log.warning("a command uses the freezer, because it has no cgroup v2 directory")
             return None
         try:
-            cores = cast("int", tree.get("cores", len(self.cells)))
+            cores = cast("int", tree["cores"])
             return _Job(self._bpf.register(Path(cgroup), account, cores), cgroup)
         except (BpfError, OSError) as error:
             if os.path.isdir(cgroup):  # Otherwise the command has already exited.

@@ -1,12 +1,14 @@
-"""Reads which CPUs share a last-level cache, for the kernel scheduler."""
+"""Numbers the cache domains of all CPUs, including those that have no cell."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-CPU_DIRECTORY: Final = Path("/sys/devices/system/cpu")
+from maxwell.engine.cells.topology import SYSFS_CPUS, ordered_cores
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
 ANY_NODE: Final = -1
 
 
@@ -18,30 +20,20 @@ class Place(NamedTuple):
     is_online: bool
 
 
-def read_places(cpu_count: int, directory: Path = CPU_DIRECTORY) -> list[Place]:
+def read_places(cpu_count: int, root: Path = SYSFS_CPUS) -> list[Place]:
     """Describes each possible CPU. Those with unknown caches form one domain per NUMA node."""
-    domains: dict[tuple[int, str], int] = {}
-    places: list[Place] = []
-    for cpu in range(cpu_count):
-        path = directory / f"cpu{cpu}"
-        node = next((int(link.name[4:]) for link in path.glob("node[0-9]*")), ANY_NODE)
-        # A CPU that cannot be taken offline has no `online` file.
-        if path.exists() and _read(path / "online") != "0":
-            domain = domains.setdefault((node, _last_level_cache(path)), len(domains))
-            places.append(Place(domain, node, is_online=True))
-        else:
-            places.append(Place(0, ANY_NODE, is_online=False))
+    domains: dict[tuple[int, int], int] = {}
+    places = [Place(0, ANY_NODE, is_online=False)] * cpu_count
+    online = (cpu for cpu in range(cpu_count) if _is_online(root / f"cpu{cpu}"))
+    for cpu, _, cache in sorted(ordered_cores(online, root)):
+        links = root.glob(f"cpu{cpu}/node[0-9]*")
+        node = next((int(link.name.removeprefix("node")) for link in links), ANY_NODE)
+        places[cpu] = Place(domains.setdefault((node, cache), len(domains)), node, is_online=True)
     return places
 
 
-def _last_level_cache(cpu: Path) -> str:
-    """Returns the list of the CPUs that share it, or an empty string."""
-    caches = cpu.glob("cache/index*")
-    levels = ((_read(cache / "level"), _read(cache / "shared_cpu_list")) for cache in caches)
-    return max(levels, default=("", ""))[1]
-
-
-def _read(path: Path) -> str:
-    with suppress(OSError):
-        return path.read_text().strip()
-    return ""
+def _is_online(cpu: Path) -> bool:
+    try:
+        return (cpu / "online").read_text().strip() == "1"
+    except OSError:
+        return cpu.exists()  # A CPU that cannot be taken offline has no such file.

@@ -668,11 +668,12 @@ SEC("struct_ops/yield") int on_yield(u64 *args)
 
 SEC("struct_ops.s/init_task") s32 on_init_task(u64 *args)
 {
-    struct task *task = bpf_task_storage_get(&tasks, (void *)args[0], 0,
-                                             BPF_LOCAL_STORAGE_GET_F_CREATE);
+    struct task_struct *p = (void *)args[0];
+    struct task *task = bpf_task_storage_get(&tasks, p, 0, BPF_LOCAL_STORAGE_GET_F_CREATE);
     if (!task)
         return -ENOMEM;
-    *task = (struct task){}; /* The scheduler may have been attached before. */
+    /* The task may have run before an ejection, and under another scheduler since. */
+    *task = (struct task){.charged_ns = p->se.sum_exec_runtime};
     return 0;
 }
 
