@@ -246,6 +246,12 @@ impl Process {
         self.tree.as_ref().is_some_and(|tree| tree.claim.is_saturated)
     }
 
+    /// Returns whether the process is a tree that owes credits for CPU time.
+    #[must_use]
+    pub fn has_overrun(&self) -> bool {
+        self.tree.as_ref().is_some_and(|tree| tree.unpaid_ns > 0)
+    }
+
     /// Returns the process's position in its account's run queue. The lowest runs first.
     #[must_use]
     pub fn queue_key(&self) -> u64 {

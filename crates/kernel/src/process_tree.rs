@@ -61,6 +61,8 @@ pub struct ProcessTree {
     sampled_ns: u64,
     /// Cumulative CPU time already charged, in ns.
     charged_ns: u64,
+    /// CPU time that is marked as charged, but that the tree could not pay for yet, in ns.
+    pub unpaid_ns: u64,
     /// Whether the tree has ever been given a core.
     pub has_started: bool,
     /// Whether the tree pays the erasure tax.
@@ -85,6 +87,7 @@ impl ProcessTree {
             core_pj_per_ns: config.core_pj_per_ns,
             sampled_ns: 0,
             charged_ns: 0,
+            unpaid_ns: 0,
             has_started: false,
             is_taxed: config.erasure_tax,
             tax_due_credits: 0,

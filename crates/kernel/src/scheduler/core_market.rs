@@ -55,8 +55,8 @@ pub(super) struct CoreMarket {
     changed: Vec<usize>,
     /// Whether demand exceeded the number of cores at the last allocation.
     pub(super) is_contested: bool,
-    /// The number of cores that trees held after the last allocation in which they held any.
-    pub(super) busy_cores: u64,
+    /// The number of cores that automatic bidders held when they last held any.
+    pub(super) automatic_cores: u64,
     /// When the allocation is next revised, in ns.
     pub(super) next_ns: u64,
 }
@@ -446,8 +446,9 @@ impl Cell {
             }
         }
         let turns = self.market.table.turns.iter().flatten();
-        if let count @ 1.. = turns.filter(|turn| turn.holder != Holder::Guests).count() {
-            self.market.busy_cores = count as u64;
+        let is_automatic = |holder| matches!(holder, Holder::Tree(n) if !self.has_explicit_bid(n));
+        if let count @ 1.. = turns.filter(|turn| is_automatic(turn.holder)).count() {
+            self.market.automatic_cores = count as u64;
         }
         // Cells rely on their access only for a while, and a winner may have been unable to pay.
         let latest_ns = if self.market.demand > 0 { now + 2 * TURN_NS } else { u64::MAX };

@@ -154,7 +154,7 @@ impl Cell {
     fn bill_final_cpu_time(&mut self, index: usize) {
         let Some(tree) = self.processes[index].tree.as_mut() else { return };
         tree.sample();
-        let ns = tree.take_used_ns();
+        let ns = tree.take_used_ns() + std::mem::take(&mut tree.unpaid_ns);
         self.charge_tree_time(index, ns, PPM);
     }
 

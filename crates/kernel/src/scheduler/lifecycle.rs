@@ -21,6 +21,7 @@ impl Cell {
         if self.processes[index].kernel_job().is_some() {
             return self.update_kernel_job(index, now);
         }
+        self.collect_overrun(index);
         let account = self.processes[index].account;
         let floor_ppm = self.auction.floor_ppm(self.accounts[account].bidder).map_err(bug)?;
         let floor_ppm = self.with_surcharge(index, floor_ppm);
@@ -249,8 +250,9 @@ impl Cell {
             return Ok(());
         };
         self.settle_kernel_job(index);
+        let owed = self.unbilled_credits(index);
         let mut billing = self.processes[index].shared.billing();
-        let available = requested.min(billing.spendable());
+        let available = requested.min(billing.spendable().saturating_sub(owed));
         let credits = if billing.purse.send(available, 0) { available } else { 0 };
         drop(billing);
         // The parent checks the reply against the slot, so the slot is published first.
@@ -269,6 +271,10 @@ impl Cell {
 
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
     pub(super) fn purse_changed(&mut self, index: usize) -> Result<()> {
+        // The next poll of a running tree depends on its balance.
+        if self.processes[index].tree.as_ref().is_some_and(|tree| !tree.claim.held.is_empty()) {
+            self.market.next_ns = 0;
+        }
         let now = self.clock.now_ns();
         match self.processes[index].state {
             ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded => {

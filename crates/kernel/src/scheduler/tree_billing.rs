@@ -1,15 +1,17 @@
 //! Registers native process trees, and bills their CPU time and memory.
 
 use super::Cell;
-use super::core_market::SAVED_NS_MAX;
+use super::core_market::{SAVED_NS_MAX, TURN_NS};
 use crate::bpf_maps::JOB_SLOTS;
 use crate::control_messages::{CellEvent, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::Process;
-use crate::process_tree::{ProcessTree, ProcessTreeConfig, TreeErasure};
-use crate::purse::{PPM, Purse, SliceBill};
+use crate::process_tree::{ProcessTree, ProcessTreeConfig, TreeErasure, energy_uj};
+use crate::purse::{PPM, Purse, SliceBill, charge_credits};
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::GuestShared;
+
+const TURNS_PER_SECOND: u64 = 1_000_000_000 / TURN_NS;
 
 impl Cell {
     /// Registers a process tree that the parent has started.
@@ -52,50 +54,89 @@ impl Cell {
         self.with_surcharge(index, price_ppm.max(self.config.reserve_ppm))
     }
 
+    /// Returns the CPU time that `credits` buy at a tree's current price, in ns.
+    fn affordable_ns(&self, index: usize, credits: u64) -> u64 {
+        let core_pj = self.processes[index].tree.as_ref().map_or(0, ProcessTree::core_pj_per_ns);
+        let price_ppm = self.tree_price_ppm(index);
+        let pj = u128::from(credits) * u128::from(PPM) * 1_000_000 / u128::from(price_ppm);
+        u64::try_from(pj / u128::from(core_pj.max(1))).unwrap_or(u64::MAX)
+    }
+
     /// Returns how long a tree can pay for all the cores that it may use, in ns.
     pub(super) fn paid_ns(&self, index: usize) -> u64 {
         let process = &self.processes[index];
         let Some(tree) = &process.tree else { return 0 };
-        let credits = u128::from(process.shared.billing().spendable());
-        let pj = credits * u128::from(PPM) * 1_000_000 / u128::from(self.tree_price_ppm(index));
-        let ns = u64::try_from(pj / u128::from(tree.core_pj_per_ns().max(1))).unwrap_or(u64::MAX);
-        ns.saturating_sub(tree.claim.unseen_ns) / tree.core_count()
+        let credits = process.shared.billing().spendable();
+        let ns = self.affordable_ns(index, credits);
+        ns.saturating_sub(tree.claim.unseen_ns + tree.unpaid_ns) / tree.core_count()
+    }
+
+    /// Returns the cost of the CPU time that a tree has used and not paid for, in credits. Returns 0
+    /// for a Wasm guest, and for a tree that the BPF scheduler measures.
+    pub(super) fn unbilled_credits(&mut self, index: usize) -> u64 {
+        let price_ppm = self.tree_price_ppm(index);
+        let tree = self.processes[index].tree.as_mut().filter(|tree| tree.kernel_job.is_none());
+        tree.map_or(0, |tree| {
+            let ns = tree.sample() + tree.unpaid_ns;
+            charge_credits(energy_uj(ns, tree.core_pj_per_ns()), price_ppm)
+        })
     }
 
     /// Dequeues a tree and bills its sampled CPU time and its rent. Returns `false` if it could not
-    /// pay and was terminated.
+    /// pay the rent and was terminated.
+    ///
+    /// A tree overruns its balance whenever a poll is late. It keeps its rent runway and owes
+    /// the rest, so that it lives until its next income.
     pub(super) fn settle_tree(&mut self, index: usize, now: u64) -> Result<bool> {
         self.dequeue_process(index);
-        let price_ppm = self.tree_price_ppm(index);
         let process = &mut self.processes[index];
         let Some(tree) = process.tree.as_mut() else { return Ok(false) };
         let ns = tree.take_used_ns();
+        tree.unpaid_ns += ns;
         if self.market.is_contested {
             process.slice_budget.spend(ns, SAVED_NS_MAX * tree.core_count());
         }
-        let bill = self.bill_tree_time(index, ns, price_ppm);
-        let process = &mut self.processes[index];
         let mut billing = process.shared.billing();
-        let solvent = billing.pay_rent(now);
-        let conserved = billing.purse.is_conserved();
+        let is_solvent = billing.pay_rent(now);
+        // The rent for the last turn comes out of the runway.
+        let runway = billing.rent.runway();
+        let credits = billing.purse.free.saturating_sub(runway - runway / TURNS_PER_SECOND);
         drop(billing);
-        if !conserved {
+        self.bill_unpaid_time(index, credits);
+        let process = &self.processes[index];
+        if !process.shared.billing().purse.is_conserved() {
             return Err(KernelError::Bug(format!("process {} lost money", process.pid)));
         }
-        let account = process.account;
-        self.refresh_bid(account)?;
-        if !solvent || bill.uncollected_uj > 0 {
-            return self.terminate_bankrupt(index).map(|()| false);
+        self.refresh_bid(process.account)?;
+        if !is_solvent {
+            self.terminate_bankrupt(index)?;
         }
-        Ok(true)
+        Ok(is_solvent)
     }
 
-    /// Counts a tree's CPU time against the thermal quota, which is a share of each busy core.
+    /// Collects an overrun from the spendable balance of a tree that is not in a run queue.
+    pub(super) fn collect_overrun(&mut self, index: usize) {
+        if self.processes[index].has_overrun() {
+            let credits = self.processes[index].shared.billing().spendable();
+            self.bill_unpaid_time(index, credits);
+        }
+    }
+
+    /// Bills as much of a tree's unpaid CPU time as `credits` pay for.
+    fn bill_unpaid_time(&mut self, index: usize, credits: u64) {
+        let affordable_ns = self.affordable_ns(index, credits);
+        let Some(tree) = self.processes[index].tree.as_mut() else { return };
+        let ns = tree.unpaid_ns.min(affordable_ns);
+        tree.unpaid_ns -= ns;
+        self.bill_tree_time(index, ns, self.tree_price_ppm(index));
+    }
+
+    /// Counts a tree's CPU time against the thermal quota, which is a share of each core in use.
     pub(super) fn count_tree_heat(&mut self, index: usize, ns: u64) -> Result<()> {
         if self.has_explicit_bid(index) {
             return Ok(());
         }
-        self.use_thermal_quota(ns / self.market.busy_cores.max(1))
+        self.use_thermal_quota(ns / self.market.automatic_cores.max(1))
     }
 
     /// Charges a tree for CPU time that it won in an auction, and records the clearing price.

@@ -69,7 +69,7 @@ impl Cell {
         }
         if self.is_lease_expired(index) {
             self.pause_for_lease(index)?;
-        } else if !is_awake {
+        } else if !is_awake && !self.processes[index].has_overrun() {
             self.set_tree_demand(index, false);
             self.reset_tree_age(index, now);
             self.mark_tree_idle(index, now);
@@ -133,7 +133,8 @@ impl Cell {
         if is_active {
             self.reset_tree_age(index, now);
         }
-        if was_stopped || (is_active && !self.has_unfinished_turn(index)) {
+        let must_stop = was_stopped || self.processes[index].has_overrun();
+        if must_stop || (is_active && !self.has_unfinished_turn(index)) {
             self.processes[index].state = ProcessState::Ready;
             self.make_ready(index, now)?;
         } else {

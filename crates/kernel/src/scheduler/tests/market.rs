@@ -5,6 +5,7 @@ use std::fs::read_to_string;
 use maxwell_market::Quote;
 
 use super::*;
+use crate::core_table::Holder;
 use crate::shared_cores::{Access, SharedCores};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -66,11 +67,15 @@ impl Simulation {
             self.shared.set_used_ns(0, self.guests.1);
             let cell = &mut self.fixture.cell;
             cell.expire(now).unwrap();
+            if now >= cell.next_epoch_ns {
+                cell.next_epoch_ns += EPOCH_NS;
+                cell.refill_thermal_quota().unwrap();
+            }
             if now >= cell.market.next_ns {
                 cell.allocate_cores(now).unwrap();
             }
-            let step_ns =
-                cell.market.next_ns.min(cell.wheel.next_ns()).min(end_ns).max(now + 1) - now;
+            let next_ns = cell.market.next_ns.min(cell.wheel.next_ns()).min(cell.next_epoch_ns);
+            let step_ns = next_ns.min(end_ns).max(now + 1) - now;
             cell.clock.advance(step_ns);
             let mut busy = 0;
             if self.guests.0.is_some() && self.shared.access(0) != Access::Taken {
@@ -103,6 +108,13 @@ impl Simulation {
         )
         .unwrap();
         tree.claim.held.len()
+    }
+
+    /// Withdraws all but `credits` of a job's spendable balance.
+    fn leave(&mut self, job: usize, credits: u64) {
+        let cell = &mut self.fixture.cell;
+        let spendable = cell.processes[job].shared.billing().spendable();
+        cell.withdraw(cell.processes[job].pid, spendable.saturating_sub(credits)).unwrap();
     }
 
     fn premium(&self, job: usize) -> u64 {
@@ -172,8 +184,7 @@ fn a_sleeping_job_leaves_its_core_to_another_and_regains_it() {
 #[test]
 fn a_job_stops_when_its_credits_run_out() {
     let mut simulation = Simulation::new(2, &[Job(1, 2.0, 2, 2)]);
-    let spendable = simulation.fixture.cell.processes[0].shared.billing().spendable();
-    simulation.fixture.cell.withdraw(0, spendable - 333_000).unwrap();
+    simulation.leave(0, 333_000);
     simulation.run(SECOND_NS / 2);
     let record = simulation.fixture.cell.slots.read(0).unwrap();
     assert_eq!((record.state, record.cpu_ns), (state::UNFUNDED, simulation.used_ns[0]));
@@ -192,4 +203,107 @@ fn guests_displace_a_job_to_a_free_core_and_otherwise_bid_against_it() {
     simulation.guests.0 = Some(2.0);
     simulation.run(10 * SECOND_NS);
     simulation.assert_cores(&[0.667; 2]);
+}
+
+#[test]
+fn a_job_on_a_small_income_repays_its_overruns_and_survives() {
+    let mut simulation = Simulation::new(1, &[Job(1, 2.0, 0, 1)]);
+    simulation.leave(0, 0);
+    // The job overruns whenever it wakes between two polls. A busy node pays once a second.
+    for epoch in 0..60 {
+        if epoch % 10 == 0 {
+            simulation.fixture.cell.fund(0, 100_000).unwrap();
+        }
+        simulation.set_threads(0, usize::from(epoch % 20 >= 3));
+        simulation.run(EPOCH_NS);
+        assert!(!simulation.fixture.cell.processes[0].has_exited(), "in epoch {epoch}");
+    }
+    let record = simulation.fixture.cell.slots.read(0).unwrap();
+    assert_eq!((record.cpu_ns, record.uncollected_uj), (simulation.used_ns[0], 0));
+    assert!((580_000..=600_000).contains(&record.energy_uj), "{} µJ", record.energy_uj);
+}
+
+#[test]
+fn an_overrun_that_is_never_repaid_is_recorded_at_exit() {
+    let mut simulation = Simulation::new(1, &[Job(1, 2.0, 0, 1)]);
+    simulation.run(SECOND_NS);
+    simulation.leave(0, 5_000);
+    simulation.set_threads(0, 1);
+    simulation.run(2 * SECOND_NS);
+    let record = simulation.fixture.cell.slots.read(0).unwrap();
+    assert_eq!((record.state, record.cpu_ns), (state::EXITED, simulation.used_ns[0]));
+    assert!(record.cpu_ns <= 41_000_000 && record.uncollected_uj > 0, "{record:?}");
+}
+
+#[test]
+fn a_withdrawal_leaves_the_credits_for_cpu_time_that_is_not_billed_yet() {
+    let mut simulation = Simulation::new(1, &[Job(1, 2.0, 1, 1)]);
+    simulation.run(SECOND_NS + 5_000_000);
+    simulation.leave(0, 0);
+    simulation.run(2 * SECOND_NS);
+    let record = simulation.fixture.cell.slots.read(0).unwrap();
+    assert_eq!((record.cpu_ns, record.uncollected_uj), (simulation.used_ns[0], 0));
+}
+
+#[test]
+fn explicit_bidders_do_not_increase_the_thermal_quota_of_an_automatic_one() {
+    let mut simulation = Simulation::new(3, &[Job(1, 9.0, 1, 1), Job(2, 9.0, 2, 2)]);
+    simulation.fixture.cell.change_bid(0, None, None).unwrap();
+    simulation.fixture.cell.set_thermal_price(ppm(4.0)).unwrap();
+    simulation.run(3 * SECOND_NS);
+    simulation.assert_cores(&[0.25, 2.0]);
+}
+
+/// After any sequence of events, no core is idle while a job waits, and all CPU time is billed.
+#[test]
+fn random_events_keep_the_allocation_consistent() {
+    for seed in 1..=8_u64 {
+        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut draw = |count: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % count
+        };
+        let jobs = [Job(1, 2.0, 1, 1), Job(1, 3.0, 2, 2), Job(2, 2.0, 1, 1), Job(3, 9.0, 3, 3)];
+        let mut simulation = Simulation::new(3, &jobs);
+        for _ in 0..150 {
+            let job = draw(jobs.len());
+            let (cell, pid) = (&mut simulation.fixture.cell, u32::try_from(job).unwrap());
+            let bid = [None, Some(0.5), Some(2.0), Some(50.0)][draw(4)];
+            match draw(8) {
+                0 => cell.change_bid(pid, bid.map(ppm), None).unwrap(),
+                1 => cell.set_thermal_price(ppm([0.0, 0.0, 3.0][draw(3)])).unwrap(),
+                2 => cell.set_pause_reserve(pid, [0, 100_000][draw(2)]).unwrap(),
+                3 => cell.fund(pid, 1 << 30).unwrap(),
+                4 => simulation.leave(job, [0, 500, 50_000][draw(3)]),
+                5 => (simulation.guests.0, cell.market.next_ns) = (bid, 0),
+                _ => simulation.set_threads(job, draw(4)),
+            }
+            (0..4).for_each(|pid| simulation.fixture.cell.fund(pid, 1_000).unwrap());
+            simulation.run(1 + draw(20_000_000) as u64);
+            let cell = &mut simulation.fixture.cell;
+            cell.allocate_cores(cell.clock.now_ns()).unwrap();
+            assert_consistent(cell, seed);
+        }
+        for (job, pid) in (0..jobs.len()).zip(0..) {
+            simulation.fixture.kill(pid, None);
+            let record = simulation.fixture.cell.slots.read(job).unwrap();
+            assert_eq!(record.cpu_ns, simulation.used_ns[job], "seed {seed}");
+        }
+        assert_eq!(simulation.fixture.cell.metrics().runnable, 0, "seed {seed}");
+    }
+}
+
+fn assert_consistent(cell: &Cell, seed: u64) {
+    let table = &cell.market.table;
+    let has_free_core = table.turns.contains(&None);
+    for (index, process) in cell.processes.iter().enumerate() {
+        let claim = &process.tree.as_ref().unwrap_or_else(|| panic!("seed {seed}: an exit")).claim;
+        let cores = (0..table.count()).filter(|&n| table.holder(n) == Some(Holder::Tree(index)));
+        let is_waiting = claim.held.len() < claim.wanted;
+        let is_idle = matches!(process.state, ProcessState::Blocked { .. });
+        let context = format!("seed {seed}, job {index}: {:?} {claim:?}", process.state);
+        assert_eq!((cores.count(), claim.promised), (claim.held.len(), 0), "{context}");
+        assert!(!(is_waiting && has_free_core), "{context}");
+        assert!(is_idle || claim.is_frozen == claim.held.is_empty(), "{context}");
+    }
 }
