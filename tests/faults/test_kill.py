@@ -12,6 +12,7 @@ from typing import cast
 
 import pytest
 
+from maxwell.engine.cells.handle import Cell
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.records.events import read_events
 from maxwell.records.run_metrics import ProcessRecord
@@ -142,6 +143,24 @@ def test_repeated_cell_crashes_do_not_end_the_run(tmp_path: Path) -> None:
     others = [record for record in result.report.record.processes if record.cell != cell]
     assert others
     assert {record.outcome for record in others} == {"deadline"}
+
+
+def test_guests_do_not_wait_for_abandoned_cells(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The command cell keeps the run alive after the last per-core cell is gone."""
+    monkeypatch.setattr(Cell, "try_restart", lambda *_: False)
+    late = process("late", "samples:hello.wasm", funds="10 J", start_after="2 s")
+    result = run(
+        [{"name": "command", "command": ["sleep", "60"], "funds": "10 J"}, late],
+        cells=1,
+        deterministic=False,
+        duration="20 s",
+        until=exited("late"),
+        on_view=CellKiller(0),
+        out=tmp_path / "run",
+    )
+    assert result["late"].cause in {"start_failed", "supervisor_lost"}
 
 
 @pytest.mark.parametrize("deterministic", [True, False])

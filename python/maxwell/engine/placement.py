@@ -147,14 +147,12 @@ class Placement(Subsystem):
         """Starts a process on its least loaded cell, if the host has room and it can be funded."""
         if self._engine.stopping is not None:
             return
-        cells = self._cells.open
-        if entry.capabilities.tasks:
-            cell = self._cells.command_cell
-            if cell is None or cell.is_abandoned:
-                self._fail_start(entry, "the worker process that schedules commands has failed")
-                return
-            cells = [cell] if cell.is_open else []
+        is_command = entry.capabilities.tasks > 0
+        cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
         if not cells:
+            self._fail_start(entry, "every worker process that could run it has failed")
+            return
+        if not (cells := [cell for cell in cells if cell.is_open]):
             return  # A crashed cell is about to be restarted.
         if status := energy_exhausted(entry):
             entry.limit_reached = True
