@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from support.program import (
     CODE,
     await_true,
     cells_of,
+    command_cell_of,
     environment,
     events_so_far,
     is_running,
@@ -28,14 +29,23 @@ from support.program import (
 pytestmark = pytest.mark.native
 
 LOOP = ("run", "samples:spin.wasm", "--budget", "9kJ", "--duration", "1h", "--out", "run")
+COMMAND_FLEET = """
+[node]
+budget = "9 kJ"
+cells = 1
+[[process]]
+name = "ticker"
+command = ["sh", "-c", "while :; do echo >> ticks; sleep 0.01; done"]
+funds = "1 kJ"
+"""
 
 
 @contextmanager
-def job(directory: Path) -> Generator[subprocess.Popen[bytes]]:
-    """Starts a busy-looping guest in a new process group and waits until it runs."""
+def job(directory: Path, arguments: Sequence[str] = LOOP) -> Generator[subprocess.Popen[bytes]]:
+    """Starts a busy-looping run in a new process group and waits until it runs."""
     with (directory / "log").open("wb") as log:
         child = subprocess.Popen(
-            [sys.executable, "-c", CODE, *LOOP],
+            [sys.executable, "-c", CODE, *arguments],
             cwd=directory,
             env=environment(),
             process_group=0,
@@ -83,6 +93,26 @@ def test_a_stopped_run_that_is_killed_leaves_no_cell(tmp_path: Path) -> None:
         child.kill()
         child.wait()
         await_true("its cells have ended", lambda: not any(map(is_running, cells)))
+
+
+def test_commands_stop_and_resume_with_their_run(tmp_path: Path) -> None:
+    (tmp_path / "fleet.toml").write_text(COMMAND_FLEET)
+    ticks = tmp_path / "ticks"
+
+    def is_growing() -> bool:
+        before = ticks.stat().st_size
+        time.sleep(0.3)
+        return ticks.stat().st_size > before
+
+    with job(tmp_path, ("run", "fleet.toml", "--out", "run")) as child:
+        await_true("the command runs", ticks.exists, while_runs=child)
+        cell = command_cell_of(child.pid)
+        signal_job(child, signal.SIGTSTP)
+        await_true("the command has stopped", lambda: not is_growing())
+        signal_job(child, signal.SIGCONT)
+        await_true("the command has resumed", is_growing, while_runs=child)
+        signal_job(child, signal.SIGTSTP)
+    await_true("the command cell has ended", lambda: not is_running(cell))
 
 
 def test_suspended_time_does_not_count_toward_duration() -> None:

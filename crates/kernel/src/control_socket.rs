@@ -147,6 +147,13 @@ impl ControlSocket {
         awaited.extend(others.iter().map(|other| PollFd::new(&**other, PollFlags::IN)));
         let _ = poll(&mut awaited, Some(&timeout));
     }
+
+    /// Returns whether the parent has closed its end. Reads nothing and does not wait.
+    #[must_use]
+    pub fn has_hung_up(&self) -> bool {
+        let mut awaited = [PollFd::new(&self.stream, PollFlags::empty())];
+        poll(&mut awaited, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
 }
 
 #[cfg(test)]

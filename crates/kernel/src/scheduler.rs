@@ -12,6 +12,7 @@
 //! settlement and bid 100 ns, publication 40 ns. That is 1.3 µs per 100 µs slice.
 
 mod core_market;
+mod core_placement;
 mod epoch;
 mod exit;
 mod guest_bid;
@@ -22,6 +23,7 @@ mod lifecycle;
 mod slice;
 mod spawn;
 mod stdio;
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -194,6 +196,9 @@ pub fn run(control: UnixStream) -> Result<()> {
     let mut socket = ControlSocket::new(control)?;
     let Some(config) = first_frame(&mut socket)? else { return Ok(()) };
     let mut cell = Cell::new(config, socket)?;
+    if cell.config.is_command_cell() {
+        suspension::handle_signals();
+    }
     cell.report_ready();
     let result = cell.run_loop();
     // If the parent has died or this cell has failed, nothing bills the remaining trees any more.
@@ -305,6 +310,7 @@ impl Cell {
             self.await_barrier()?;
         }
         loop {
+            self.wait_while_suspended();
             let now = self.clock.now_ns();
             self.expire(now)?;
             if (self.take_sigio() || now >= self.next_control_ns) && !self.clock.is_virtual() {

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use maxwell_market::Decision;
 
+use super::core_placement::Promise;
 use super::{Cell, bug};
 use crate::control_messages::CellConfig;
 use crate::core_table::{CoreTable, Holder, Turn};
@@ -48,11 +49,11 @@ pub(super) struct CoreMarket {
     /// The guests of each core. Those of core `n` are bidder `n` in the auction.
     guests: Vec<GuestClaim>,
     /// The number of cores that all trees want.
-    demand: usize,
+    pub(super) demand: usize,
     /// The trees that want more cores than they hold.
     waiting: BTreeSet<usize>,
     /// The trees whose cores have changed since they were last enforced.
-    changed: Vec<usize>,
+    pub(super) changed: Vec<usize>,
     /// Whether demand exceeded the number of cores at the last allocation.
     pub(super) is_contested: bool,
     /// The number of cores that automatic bidders held when they last held any.
@@ -78,13 +79,6 @@ impl CoreMarket {
         let guests = self.guests.iter().filter(|guests| guests.log_rate.is_some()).count();
         self.demand + guests > self.table.count()
     }
-}
-
-/// A core that a bidder has won but has not been given yet.
-#[derive(Clone, Copy, Debug)]
-enum Promise {
-    Tree(usize),
-    Guests(usize),
 }
 
 impl Cell {
@@ -155,7 +149,7 @@ impl Cell {
         Ok(())
     }
 
-    fn running_trees(&self) -> Vec<usize> {
+    pub(super) fn running_trees(&self) -> Vec<usize> {
         let turns = self.market.table.turns.iter().flatten();
         let mut trees: Vec<usize> = turns
             .filter_map(
@@ -372,93 +366,8 @@ impl Cell {
         }
     }
 
-    /// Assigns a core for each promise, moving as few trees as possible.
-    fn place(&mut self, promises: Vec<Promise>, until_ns: u64) {
-        let mut trees = Vec::new();
-        for promise in promises {
-            match promise {
-                Promise::Tree(index) => trees.push((index, until_ns)),
-                Promise::Guests(core) => {
-                    let turn = Turn { holder: Holder::Guests, until_ns };
-                    // A tree that has the guests' core finishes its turn on another.
-                    if let Some(Turn { holder: Holder::Tree(index), until_ns }) =
-                        self.market.table.turns[core].replace(turn)
-                        && let Some(tree) = self.processes[index].tree.as_mut()
-                    {
-                        tree.claim.held.retain(|&other| other != core);
-                        tree.claim.promised += 1;
-                        trees.push((index, until_ns));
-                    }
-                }
-            }
-        }
-        trees.retain(|&(index, until_ns)| !self.give_core(index, until_ns, false));
-        for (index, until_ns) in trees {
-            self.give_core(index, until_ns, true);
-        }
-    }
-
-    /// Keeps a promise to a tree. Unless `may_move`, only if it is running on its best core already.
-    fn give_core(&mut self, index: usize, until_ns: u64, may_move: bool) -> bool {
-        let (market, process) = (&mut self.market, &mut self.processes[index]);
-        let Some(claim) = process.tree.as_mut().map(|tree| &mut tree.claim) else { return true };
-        if claim.promised == 0 {
-            return true;
-        }
-        let best = market.table.best_free(claim.home, &claim.affinity);
-        let is_in_place = !claim.is_frozen && best.is_some_and(|n| claim.affinity.contains(&n));
-        if !(may_move || is_in_place) {
-            return false;
-        }
-        claim.promised -= 1;
-        market.changed.push(index);
-        if let Some(core) = best {
-            market.table.turns[core] = Some(Turn { holder: Holder::Tree(index), until_ns });
-            claim.held.push(core);
-            claim.home = claim.held[0];
-            process.meters.slices += 1;
-            self.totals.slices += 1;
-            self.totals.mix(u64::from(process.pid));
-        }
-        true
-    }
-
-    /// Thaws, moves and freezes the trees whose cores have changed, and schedules the next revision.
-    fn enforce_allocation(&mut self, now: u64) {
-        let mut changed = std::mem::take(&mut self.market.changed);
-        changed.sort_unstable();
-        changed.dedup();
-        let mut losers = Vec::new();
-        for index in changed {
-            let Some(tree) = self.processes[index].tree.as_mut() else { continue };
-            if !tree.claim.held.is_empty() {
-                tree.enforce(&self.market.table, now);
-                self.report_start(index, now);
-            } else if tree.claim.wanted > 0 {
-                losers.push(index);
-            }
-        }
-        // Winners are thawed first, so that no core is idle in between.
-        let guests_ns = self.publish_access(now);
-        for index in losers {
-            if let Some(tree) = self.processes[index].tree.as_mut() {
-                tree.freeze();
-            }
-        }
-        let turns = self.market.table.turns.iter().flatten();
-        let is_automatic = |holder| matches!(holder, Holder::Tree(n) if !self.has_explicit_bid(n));
-        if let count @ 1.. = turns.filter(|turn| is_automatic(turn.holder)).count() {
-            self.market.automatic_cores = count as u64;
-        }
-        // Cells rely on their access only for a while, and a winner may have been unable to pay.
-        let latest_ns = if self.market.demand > 0 { now + 2 * TURN_NS } else { u64::MAX };
-        let polls = self.running_trees().into_iter().map(|index| self.schedule_poll(index, now));
-        let next_ns = polls.fold(guests_ns.min(latest_ns), u64::min);
-        self.market.next_ns = next_ns;
-    }
-
     /// Tells each cell whether its guests may run. Returns when to read their bids again, in ns.
-    fn publish_access(&self, now: u64) -> u64 {
+    pub(super) fn publish_access(&self, now: u64) -> u64 {
         let (market, mut next_ns) = (&self.market, u64::MAX);
         let Some(shared) = &market.shared else { return next_ns };
         for (core, guests) in market.guests.iter().enumerate() {

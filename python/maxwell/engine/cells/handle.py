@@ -242,6 +242,8 @@ class Cell:
 
     def send_signal(self, number: int) -> None:
         """Sends a signal to the worker process unless it has been reaped."""
+        if number == signal.SIGSTOP and self.runs_commands:
+            number = signal.SIGTSTP  # It must freeze the commands before it stops.
         if self._process.returncode is None:
             # Avoid `Popen`, which could reap the process before its CPU time is read.
             os.kill(self.pid, number)
