@@ -21,6 +21,8 @@ const ACTIVE_RATIO: u64 = 100;
 const USAGE_RATIO: u64 = 200;
 /// The ratio of the interval to the cost of a sample, for a job that is almost idle.
 const ALMOST_IDLE_RATIO: u64 = 10_000;
+/// Waking up and the engine's handling of a report each cost about as much as the sample itself.
+const WAKEUP_FACTOR: u64 = 3;
 
 pub(crate) struct Pacing {
     /// Whether a cell and the kernel enforce all limits, so that samples serve only the bill.
@@ -87,7 +89,7 @@ impl Pacing {
     /// `headroom_ns` is the least time in which the tree can reach a CPU time limit, if it can.
     pub(crate) fn sample_delay_ns(&self, cost_ns: u64, headroom_ns: Option<u64>) -> u64 {
         let interval_ns = if self.is_passive {
-            self.measurement_delay_ns(cost_ns).min(PASSIVE_INTERVAL_NS_MAX)
+            self.measurement_delay_ns(WAKEUP_FACTOR * cost_ns).min(PASSIVE_INTERVAL_NS_MAX)
         } else {
             INTERVAL_NS_MAX.min(ACTIVE_RATIO * cost_ns)
         };
@@ -113,7 +115,7 @@ mod tests {
     #[test]
     fn jobs_that_share_a_core_are_sampled_less_often() {
         let delay_ns = |used_ns| after_a_minute(true, used_ns).sample_delay_ns(COST_NS, None);
-        assert_eq!([SECOND, SECOND / 25, 1].map(delay_ns), [INTERVAL_NS, SECOND / 2, SECOND]);
+        assert_eq!([SECOND, SECOND / 25, 1].map(delay_ns), [INTERVAL_NS, 1_500 * MS, 3 * SECOND]);
     }
 
     #[test]
