@@ -473,9 +473,9 @@ def test_scheduler_is_reloaded_after_hotplug_on_two_cpus(tmp_path: Path) -> None
                 assert not any(job.is_frozen() for job in jobs)
                 time.sleep(0.01)
 
-        terms = {"funds": "1200 mJ", "pause_reserve": "1 J", "on_broke": "pause"}
-        broke = Job(node, "broke", SPIN, bid=1, **terms)
-        wait_until("the job is paused", lambda: broke.process.info().paused)
+        stopped = Job(node, "stopped", SPIN, bid=2)
+        stopped.process.bid(0.5)
+        wait_until("the job is frozen", stopped.is_frozen)
         jobs = [Job(node, f"early-{number}", SPIN, bid=2) for number in range(2)]
         guests = [node.submit("samples:spin.wasm", f"guest-{n}", bid=2) for n in range(2)]
 
@@ -485,7 +485,7 @@ def test_scheduler_is_reloaded_after_hotplug_on_two_cpus(tmp_path: Path) -> None
                 wait_until("the guest runs", lambda g=guest, end=end_uj: g.info().energy_uj > end)
 
         await_guests()
-        paused_us = broke.used_us()
+        stopped_us = stopped.used_us()
         with second_cpu_offline():
             jobs.append(Job(node, "late", SPIN, bid=2))
             await_reload(1)
@@ -496,8 +496,7 @@ def test_scheduler_is_reloaded_after_hotplug_on_two_cpus(tmp_path: Path) -> None
             guest.kill()
             guest.wait()
         assert mean_rate(idle_s) < 0.1
-        assert broke.is_frozen()
-        assert broke.used_us() - paused_us < 2_000
+        assert (stopped.is_frozen(), stopped.used_us()) == (True, stopped_us)
         for job in jobs:
             job.assert_billed_accurately()
         assert node.client.info().scheduler_ejection is None
