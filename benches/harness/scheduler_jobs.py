@@ -66,8 +66,24 @@ def run_jobs(
 
 
 @contextmanager
+def _in_root_cgroup() -> Generator[None]:
+    """Gives a node the memory and pids controllers, as its own systemd unit would.
+
+    It cannot enable them in a cgroup that it shares with this process. Each supervisor would then
+    enforce the limits itself, by polling at real-time priority.
+    """
+    own = Path("/proc/self/cgroup").read_text().strip().removeprefix("0::/")
+    (CGROUP_ROOT / "cgroup.procs").write_text("0")
+    try:
+        yield
+    finally:
+        (CGROUP_ROOT / own / "cgroup.procs").write_text("0")
+
+
+@contextmanager
 def _node(directory: Path, scheduler: str, cells: int) -> Generator[Callable[[Job], object]]:
-    with LocalNode(["--scheduler", scheduler, "--cells", str(cells), "--budget", "10 MJ"]) as node:
+    options = ["--scheduler", scheduler, "--cells", str(cells), "--budget", "10 MJ"]
+    with _in_root_cgroup(), LocalNode(options) as node:
         accounts = (f"account-{number}" for number in itertools.count())
 
         def launch(job: Job) -> None:
