@@ -88,3 +88,13 @@ def test_only_unused_account_can_be_closed(made: AccountFixture) -> None:
     assert (left.balance_credits, left.share_ppm) == (100 * J, 1_000_000)
     assert not made.rows
     made.economy.check({})
+
+
+def test_income_cap_reads_only_accounts_with_income(
+    made: AccountFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made.book.open([AccountConfig(name="saver", funds_uj=J)])
+    read: list[str] = []
+    monkeypatch.setattr(made.economy.ledger, "balance", lambda name: read.append(name) or 0)
+    made.book.expire_income()
+    assert read == ["default"]

@@ -138,10 +138,10 @@ class Allowances:
 
     def root_account(self, account: str) -> str:
         """Returns the root grant that funds a sub-grant, or `account` if it is not a sub-grant."""
-        name = account
-        for name in self.ancestry(account):  # noqa: B007 - only the last value is used
-            pass
-        return name
+        if account not in self._by_name:
+            return account
+        *_, root = self.ancestry(account)
+        return root
 
     def revoke(self, name: str) -> None:
         """Revokes an allowance, which also invalidates its descendants."""
@@ -159,6 +159,8 @@ class Allowances:
 
     def _min_remaining(self, account: str, left: Callable[[Allowance], int | None]) -> int | None:
         """Returns the smallest remaining amount across an allowance and its ancestors."""
+        if account not in self._by_name:
+            return None
         found = (left(self._by_name[name]) for name in self.ancestry(account))
         return min((units for units in found if units is not None), default=None)
 

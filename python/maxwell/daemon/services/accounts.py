@@ -256,8 +256,7 @@ class AccountManager:
         """Removes credits in excess of one hour's income from each account that receives income."""
         economy = self._engine.economy
         for name, share_ppm in self._shares.items():
-            surplus = economy.ledger.balance(name) - self._income_cap(name)
-            if share_ppm and surplus > 0:
+            if share_ppm and (surplus := economy.ledger.balance(name) - self._income_cap(name)) > 0:
                 economy.ledger.expire(name, surplus)
 
 

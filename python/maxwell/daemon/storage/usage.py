@@ -164,12 +164,16 @@ class UsageTracker:
             if rows.get(payer) != payer:
                 rows[payer] = HOSTED_PREFIX + home if home else name
         for name in rows.values():
-            self._add(name, _ZERO)
-            self._rows[name].basic_income_credits += credits
+            self._stage_row(name).basic_income_credits += credits
 
     def _add(self, account: str, counters: Iterable[int]) -> None:
-        assert self._today is not None
         counters = tuple(counters)
+        self._stage_row(account).add(counters)
+        self.since_start[account].add(counters)
+
+    def _stage_row(self, account: str) -> UsageRow:
+        """Returns an account's row for today, which the next commit writes."""
+        assert self._today is not None
         day = self._today.isoformat()
         row = self._rows.get(account)
         if row is None:
@@ -177,9 +181,9 @@ class UsageTracker:
             self._accounts.setdefault(day, set()).add(account)
         if (grant := self.grants.get(account)) is not None:
             row.holder, row.payer = grant.holder, grant.payer
-        row.add(counters)
         self._days[usage_key(day, account)] = row
-        self.since_start.setdefault(account, Used()).add(counters)
+        self.since_start.setdefault(account, Used())
+        return row
 
     def _add_to_active(self, account: str, counters: Iterable[int]) -> None:
         used = self._active_usage.setdefault(account, Used())
