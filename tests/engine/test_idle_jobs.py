@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 
 from engine.driver_harness import Harness
-from maxwell.engine.core import idle_jobs
+from maxwell.engine import engine as engine_module
+from maxwell.engine.core import idle_jobs, process_state
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus, ProcessEntry
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.receipts import ReceiptSubsystem
+from maxwell.engine.subsystems.top_up import TopUps
 
 pytestmark = pytest.mark.native
 
@@ -111,6 +113,43 @@ def test_idle_job_is_settled_as_rent_drains_it(node: Node, monkeypatch: pytest.M
     entry = node.script("echo ready; exec sleep 600", top_up=True)
     refilled = entry.refilled_credits
     node.run_until(lambda: entry.refilled_credits > refilled + 1_000)
+
+
+@pytest.mark.parametrize("was_idle", [False, True])
+def test_top_up_of_low_balance_does_not_wait_for_slow_settlement(
+    node: Node, monkeypatch: pytest.MonkeyPatch, was_idle: bool
+) -> None:
+    os.mkfifo(gate := node.base / f"spin-{was_idle}")
+    entry = node.script(f"echo ready; read line < {gate}; while :; do :; done", top_up=True)
+    monkeypatch.setattr(process_state, "LOW_BALANCE_RENT_S", 10**9)
+    if not was_idle:
+        node.engine.wake(entry)
+    monkeypatch.setattr(engine_module, "LARGE_FLEET_SIZE", 0)
+    monkeypatch.setattr(engine_module, "LARGE_FLEET_SETTLE_EPOCHS", 10**9)
+    refilled = entry.refilled_credits
+    gate.write_text("go\n")
+    node.run_until(lambda: entry.refilled_credits > refilled)
+
+
+def test_job_with_little_rent_left_is_not_skipped(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entry = node.script("echo ready; exec sleep 600")
+    monkeypatch.setattr(process_state, "LOW_BALANCE_RENT_S", 10**9)
+    node.engine.wake(entry)
+    node.engine.end_epoch()
+    assert not node.is_idle(entry)
+
+
+def test_paused_job_resumes_once_its_account_can_pay(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(TopUps, "_refill_amount", lambda *_, **__: 0)
+        entry = node.start("spin", top_up=True, on_broke="pause", funds_uj=10**6)
+        node.run_until(lambda: entry.slot and entry.slot.state == PAUSED_STATE and entry.is_steady)
+    node.engine.end_epoch()
+    assert entry.refilled_credits > 0
 
 
 def test_grace_period_of_idle_job_ends(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

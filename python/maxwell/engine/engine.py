@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.stats import StatsSampler
 
+URGENT_TOP_UP_NS: Final = 300_000_000
+"""Settlement interval of a large node while a balance is low. The rent runway lasts a second."""
 RECOUNT_EPOCHS: Final = 600
 """Interval between recounts of every ledger balance while settlements skip idle jobs."""
 
@@ -83,6 +85,7 @@ class Engine(ABC):
         self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}
         self._config_warnings: Sequence[str] = ()
         self._idle_jobs: IdleJobs | None = None
+        self._settled_ns = 0
 
     @property
     @abstractmethod
@@ -273,7 +276,8 @@ class Engine(ABC):
         for subsystem in self.subsystems:
             subsystem.on_epoch()
         counted = self.processes.known if self._is_run else self.processes.current
-        if len(counted) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS:
+        may_skip = len(counted) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS
+        if may_skip and not self._is_top_up_urgent():
             return
         receipts = self.journal.receipts
         if self._idle_jobs is None or (receipts and receipts.is_due(self.processes.live_count)):
@@ -282,6 +286,20 @@ class Engine(ABC):
             self._idle_jobs.wake_due()
             self._settle_awake()
 
+    def _is_top_up_urgent(self) -> bool:
+        """Returns whether a process could go bankrupt before the next regular settlement."""
+        if self.clock.is_virtual:  # Released runs must replay exactly.
+            return False
+        if self.clock.elapsed_ns - self._settled_ns < URGENT_TOP_UP_NS:
+            return False
+        if self._idle_jobs is not None:
+            self._idle_jobs.wake_changed()
+        processes = self.processes
+        return any(
+            entry.is_scheduled and entry.is_refilled and entry.is_low(processes.slot(entry))
+            for entry in processes.awake.values()
+        )
+
     def settle_all(self) -> None:
         """Records all spending, checks that the ledger balances and notifies the subsystems."""
         for entry in list(self.processes.idle.values()):
@@ -289,6 +307,7 @@ class Engine(ABC):
         self._settle_awake()
 
     def _settle_awake(self) -> None:
+        self._settled_ns = self.clock.elapsed_ns
         slots = self.processes.slots()
         for pid, slot in slots.items():
             self.processes.known[pid].update_meter(self.clock.elapsed_ns, slot)

@@ -9,6 +9,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.process_state import STATES
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
@@ -41,12 +43,16 @@ class IdleJobs:
         self._slots = slots
         self._has_timer = has_timer
 
+    def wake_changed(self) -> None:
+        """Wakes the idle jobs whose counters have changed."""
+        if idle := self._processes.idle:
+            for entry in filter(None, map(idle.get, self._slots.take_changed())):
+                self._processes.wake(entry)
+
     def wake_due(self) -> None:
         """Wakes the idle jobs that the next settlement must include."""
-        if not (idle := self._processes.idle):
-            return
-        changed = filter(None, map(idle.get, self._slots.take_changed()))
-        for entry in [*changed, *islice(idle.values(), SWEEP_JOBS)]:
+        self.wake_changed()
+        for entry in list(islice(self._processes.idle.values(), SWEEP_JOBS)):
             self._processes.wake(entry)
 
     def rest(self, settled: Mapping[int, Slot]) -> None:
@@ -55,10 +61,12 @@ class IdleJobs:
             return
         for pid, slot in settled.items():
             entry = self._processes.awake.get(pid)
-            if entry is not None and slot.pid == pid and self._is_idle(entry):
+            if entry is not None and slot.pid == pid and self._is_idle(entry, slot):
                 self._slots.watch(entry.slot_index, slot, slot.purse // RENT_DIVISOR)
                 self._processes.rest(entry)
 
-    def _is_idle(self, entry: ProcessEntry) -> bool:
+    def _is_idle(self, entry: ProcessEntry, slot: Slot) -> bool:
+        if entry.is_low(slot) or (entry.is_refilled and STATES.get(slot.state) == "broke"):
+            return False  # It needs a top-up as soon as its account has credits, or a warning.
         is_stopping = entry.calls is not None and entry.calls.is_exhausted
         return entry.is_steady and not (is_stopping or entry.revoking or self._has_timer(entry))

@@ -44,6 +44,8 @@ STATES: Final[dict[int, ProcessState]] = {
 }
 MOVED: Final = "moved"
 """Final status of a receipt chain whose process migrated; a new chain starts afterwards."""
+LOW_BALANCE_RENT_S: Final = 10
+"""A balance is low if it pays fewer seconds of rent than this."""
 TREND_NS: Final = 1_000_000_000
 """Averaging window for a process's power and estimated time to bankruptcy."""
 
@@ -215,6 +217,16 @@ class ProcessEntry:
     def is_local_batch_job(self) -> bool:
         """Whether the process belongs to a batch, and the cluster does not manage it."""
         return bool(self.config.batch) and not self.epoch
+
+    @property
+    def is_refilled(self) -> bool:
+        """Whether the process's balance is refilled from its account."""
+        return bool(self.config.top_up or self.config.default_budget_uj)
+
+    def is_low(self, slot: Slot) -> bool:
+        """Returns whether `slot` shows that rent will soon use up the process's balance."""
+        rent_credits = LOW_BALANCE_RENT_S * rent_per_second(slot.memory_bytes)
+        return slot.pid == self.pid and slot.purse < rent_credits
 
     @property
     def is_steady(self) -> bool:

@@ -48,7 +48,7 @@ class TopUps:
         """
         recipients: dict[str, list[ProcessEntry]] = {}
         for entry in entries:
-            if (entry.config.top_up or entry.config.default_budget_uj) and entry.is_alive:
+            if entry.is_refilled and entry.is_alive:
                 recipients.setdefault(entry.config.account, []).append(entry)
         shared: set[str] = set()
         pending = dict.fromkeys(recipients, 0)
