@@ -145,6 +145,17 @@ def test_supervisor_crash_kills_only_its_job(meter, start):
     assert is_running(bystander)
 
 
+def test_cleanup_finds_a_child_whose_parent_exits_meanwhile(start, monkeypatch):
+    """The main process dies with its supervisor, which moves its child during the server's scan."""
+    monkeypatch.setenv("MAXWELL_METER", "process-group")
+    for _ in range(100):
+        job, output = start(DAEMONISE)
+        child, supervisor, _ = read_pids(output)
+        os.kill(supervisor, signal.SIGKILL)
+        job.close()
+        assert not is_running(child)
+
+
 def test_jobs_survive_a_server_crash(meter, start):
     job, output = start(DAEMONISE)
     child, supervisor, server = read_pids(output)

@@ -67,16 +67,23 @@ impl Tree {
     /// Leaves the subtrees of `spared` running. Returns the number of processes that survived
     /// because another user owns them.
     pub(crate) fn kill(&self, spared: &BTreeSet<Pid>, mut reap: impl FnMut()) -> u64 {
-        let mut pause = PAUSE_MIN;
+        let (mut pause, mut exited) = (PAUSE_MIN, BTreeSet::new());
         loop {
             let members = self.cgroup.as_ref().map(Cgroup::kill).unwrap_or_default();
-            let others = kill_each(descendants_except(spared.clone()));
+            let mut found = BTreeSet::new();
+            let others =
+                kill_each(descendants_except(spared.clone()).filter(|&pid| found.insert(pid)));
             reap(); // The init process of a PID namespace cannot exit before its zombies are reaped.
-            if members.dying + others.dying == 0 {
-                return members.denied.max(others.denied);
+            let denied = members.denied.max(others.denied);
+            if members.dying + others.dying > 0 {
+                sleep(pause);
+                pause = PAUSE_MAX.min(2 * pause);
+            } else if denied > 0 || found.is_subset(&exited) {
+                return denied;
+            } else {
+                // A process that exits during the scan passes its children to a parent already read.
+                exited = found;
             }
-            sleep(pause);
-            pause = PAUSE_MAX.min(2 * pause);
         }
     }
 
