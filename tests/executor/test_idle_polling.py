@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 import maxwell
 from executor.meters import MEMORY_METERS
+from executor.users import as_nobody
 from maxwell.executor.handle import SupervisorHandle
 from maxwell.executor.process_tree import parent_pid
 from maxwell.util.fdio import wait_readable
@@ -18,7 +20,22 @@ from support.program import HANG_S, await_true, children_of
 
 UNLIMITED_NS = 1 << 62
 MIB = 1 << 20
+PERL = "/usr/bin/perl"
 GROWS_ON_INPUT = "import os; os.read(0, 1); data = b'x' * (64 << 20); os.read(0, 1)"
+GROWS_BRIEFLY = """
+import time
+for _ in range(20):  # Too active for the supervisor to sleep.
+    time.sleep(0.2)
+data = b"x" * (64 << 20)
+while time.process_time() < 1.5:
+    pass
+"""
+LOSES_A_CHILD = """
+$SIG{CHLD} = "IGNORE";
+sleep 2;
+if (!fork) { 1 while (times)[0] + (times)[1] < 0.5; exit }
+wait;
+"""
 
 
 def sleeps(pid: int) -> bool:
@@ -71,6 +88,33 @@ def test_node_bills_memory_that_a_job_allocates_after_a_sleep(tmp_path: Path) ->
         fifo.write_text("+")
         await_true("the memory is billed", lambda: job.info().memory_bytes >= 64 * MIB)
         job.kill()
+
+
+@pytest.mark.native
+@pytest.mark.skipif(not MEMORY_METERS, reason="the supervisor must enforce limits itself")
+def test_node_bills_the_memory_of_a_burst_in_an_almost_idle_job() -> None:
+    with maxwell.local_node(budget="1 kJ", cells=1) as node:
+        job = node.submit([sys.executable, "-S", "-c", GROWS_BRIEFLY], funds="100 J")
+        while (info := job.info()).memory_bytes < 64 * MIB:
+            assert info.outcome is None
+            time.sleep(0.05)
+        job.kill()
+
+
+@pytest.mark.skipif(os.getuid() != 0 or not os.path.exists(PERL), reason="needs root and Perl")
+def test_job_that_ignores_sigchld_is_sampled_while_idle() -> None:
+    """Without a cgroup, only a sample can count a child that nobody reaps."""
+
+    def run() -> int:
+        supervisor = SupervisorHandle(cwd="/")
+        supervisor.prepare([PERL, "-e", LOSES_A_CHILD], meter="process-group", is_held=True)
+        supervisor.allow(UNLIMITED_NS, 0)
+        while not supervisor.closed:
+            supervisor.read()
+        supervisor.close()
+        return supervisor.cpu_ns
+
+    assert as_nobody(run) >= 100_000_000
 
 
 def test_scheduled_command_is_reported_without_replies() -> None:

@@ -25,7 +25,7 @@ pub(crate) fn words<T: FromStr>(path: impl AsRef<Path>) -> Vec<T> {
 }
 
 /// Returns the word after `key` on the line that starts with that word.
-pub(crate) fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     let rest = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix([' ', '\t']))?;
     rest.split_ascii_whitespace().next()
 }

@@ -25,8 +25,8 @@ const ALMOST_IDLE_RATIO: u64 = 10_000;
 const WAKEUP_FACTOR: u64 = 3;
 
 pub(crate) struct Pacing {
-    /// Whether a cell and the kernel enforce all limits, so that samples serve only the bill.
-    is_passive: bool,
+    /// Whether a cell and the kernel enforce all limits and count all CPU time.
+    pub(crate) is_passive: bool,
     base_ns: u64,
     floor_ns: u64,
     started_ns: u64,
@@ -62,6 +62,12 @@ impl Pacing {
         } else {
             (self.floor_ns, self.busy_ns) = (INTERVAL_NS_MIN, now_ns);
         }
+    }
+
+    /// Takes the tree to be busy until the next sample, and returns when that is due.
+    pub(crate) fn wake(&mut self, cost_ns: u64) -> u64 {
+        self.dilution = 1;
+        self.sampled_ns + self.sample_delay_ns(cost_ns, None)
     }
 
     /// Whether no sample is needed until the tree uses CPU time again.
@@ -116,6 +122,11 @@ mod tests {
     fn jobs_that_share_a_core_are_sampled_less_often() {
         let delay_ns = |used_ns| after_a_minute(true, used_ns).sample_delay_ns(COST_NS, None);
         assert_eq!([SECOND, SECOND / 25, 1].map(delay_ns), [INTERVAL_NS, 1_500 * MS, 3 * SECOND]);
+    }
+
+    #[test]
+    fn a_woken_job_is_sampled_like_a_busy_one() {
+        assert_eq!(after_a_minute(true, 1).wake(COST_NS), 60 * SECOND + INTERVAL_NS);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use crate::kernel_files::{field, numbered_entries, read, words};
+use crate::kernel_files::{numbered_entries, read, words};
 use crate::sys::{self, Pid};
 
 const LINKS_OF_ONE_THREAD: u64 = 3;
@@ -27,6 +27,7 @@ pub(crate) struct Stat {
     pub(crate) minor_faults: u64,
     ticks: u64,
     children_ticks: u64,
+    ignores_sigchld: bool,
 }
 
 impl Stat {
@@ -36,7 +37,7 @@ impl Stat {
 
     fn parse(text: &str) -> Option<Self> {
         // The name may contain spaces and parentheses.
-        let fields: Vec<_> = text.rsplit_once(')')?.1.split_ascii_whitespace().take(15).collect();
+        let fields: Vec<_> = text.rsplit_once(')')?.1.split_ascii_whitespace().take(31).collect();
         let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
         let pair = |index: usize| number(index)?.checked_add(number(index + 1)?);
         Some(Self {
@@ -45,6 +46,7 @@ impl Stat {
             minor_faults: pair(7)?,
             ticks: pair(11)?,
             children_ticks: pair(13)?,
+            ignores_sigchld: number(30)? >> (libc::SIGCHLD - 1) & 1 == 1,
         })
     }
 }
@@ -131,12 +133,6 @@ pub(crate) fn user_thread_count() -> u64 {
     own.map(|tasks| tasks.nlink().saturating_sub(2)).sum()
 }
 
-fn ignores_sigchld(pid: Pid) -> bool {
-    let status = read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let ignored = field(&status, "SigIgn:").and_then(|mask| u128::from_str_radix(mask, 16).ok());
-    ignored.is_some_and(|mask| mask >> (libc::SIGCHLD - 1) & 1 == 1)
-}
-
 /// Meters and pauses this process's descendants.
 #[derive(Default)]
 pub(crate) struct ProcessTree {
@@ -145,12 +141,19 @@ pub(crate) struct ProcessTree {
     counted_ns: u64,
     /// The last reading of each process whose parent ignores SIGCHLD.
     auto_reaped: BTreeMap<Pid, u64>,
+    /// The processes that ignored SIGCHLD at the last reading.
+    auto_reapers: BTreeSet<Pid>,
     stopped: Vec<Pid>,
 }
 
 impl ProcessTree {
     pub(crate) fn add_reaped(&mut self, cpu_ns: u64) {
         self.exited_ns += cpu_ns;
+    }
+
+    /// Whether a process can exit without leaving a record of its CPU time.
+    pub(crate) fn may_lose_cpu_time(&self) -> bool {
+        !self.auto_reapers.is_empty()
     }
 
     /// Returns the tree's total CPU time, including exited processes.
@@ -160,14 +163,17 @@ impl ProcessTree {
     pub(crate) fn cpu_ns(&mut self) -> u64 {
         let (mut live_ns, tick_ns) = (0, sys::tick_ns());
         let mut vanished = std::mem::take(&mut self.auto_reaped);
-        let mut auto_reaps = BTreeMap::from([(sys::pid(), false)]);
+        self.auto_reapers.clear();
         for pid in descendants() {
             let Some(stat) = Stat::read(pid) else { continue };
             vanished.remove(&pid);
             let own_ns = sys::cpu_ns_of(pid).unwrap_or(stat.ticks * tick_ns);
             let used_ns = own_ns + stat.children_ticks * tick_ns;
             live_ns += used_ns;
-            if *auto_reaps.entry(stat.parent).or_insert_with(|| ignores_sigchld(stat.parent)) {
+            if stat.ignores_sigchld {
+                self.auto_reapers.insert(pid);
+            }
+            if self.auto_reapers.contains(&stat.parent) {
                 self.auto_reaped.insert(pid, used_ns);
             }
         }
@@ -207,9 +213,16 @@ mod tests {
 
     #[test]
     fn stat_is_parsed_whatever_the_name() {
-        let text = "7 (a) R 1 (b) T 5 7 7 0 -1 0 10 20 0 0 1 2 3 4 20 0";
-        let expected =
-            Stat { state: 'T', parent: 5, minor_faults: 30, ticks: 3, children_ticks: 7 };
+        let text =
+            "7 (a) R 1 (b) T 5 7 7 0 -1 0 10 20 0 0 1 2 3 4 20 0 1 0 9 9 9 9 0 0 0 0 0 0 0 65536 0";
+        let expected = Stat {
+            state: 'T',
+            parent: 5,
+            minor_faults: 30,
+            ticks: 3,
+            children_ticks: 7,
+            ignores_sigchld: true,
+        };
         assert_eq!(Stat::parse(text), Some(expected));
         for end in 0..text.len() {
             let _ = Stat::parse(&text[..end]);

@@ -32,6 +32,8 @@ pub(crate) struct Sampler {
     pub(crate) memory_due_ns: u64,
     /// The CPU time of the page table walks since this field was last cleared.
     pub(crate) walk_ns: u64,
+    /// The time and cost of the last memory sample, unless it was an estimate.
+    last_walk: Option<(u64, u64)>,
     /// The memory limit if the supervisor enforces it.
     sampled_limit: Option<u64>,
     /// The memory limit if the kernel enforces it, until it has been exceeded.
@@ -70,6 +72,14 @@ impl Sampler {
         self.kernel_limit.take_if(was_killed).map(|limit| ("memory", limit))
     }
 
+    /// Brings the next memory sample forward if the tree has become busier since the last one.
+    pub(crate) fn follow(&mut self, pacing: &Pacing) {
+        if let Some((at_ns, cost_ns)) = self.last_walk {
+            self.memory_due_ns =
+                self.memory_due_ns.min(at_ns + pacing.measurement_delay_ns(cost_ns));
+        }
+    }
+
     /// Counts the processes, and measures memory if that is due.
     pub(crate) fn check(
         &mut self,
@@ -100,6 +110,7 @@ impl Sampler {
         let started_ns = sys::own_cpu_ns();
         self.measure(tree, &pids);
         self.walk_ns = sys::own_cpu_ns() - started_ns;
+        self.last_walk = Some((at.now_ns, self.walk_ns));
         self.memory_due_ns = at.now_ns + pacing.measurement_delay_ns(self.walk_ns);
         if self.sampled_limit.is_some_and(|limit| self.memory_bytes > limit) {
             return Some(("memory", self.memory_bytes));
@@ -133,7 +144,7 @@ impl Sampler {
             || descendants().take(ESTIMATE_PROCESSES_MAX).map(memory::anonymous_bytes).max();
         self.memory_bytes =
             self.pending.map(|sample| sample.held_bytes).or_else(largest).unwrap_or(0);
-        self.memory_due_ns = now_ns + INTERVAL_NS;
+        (self.memory_due_ns, self.last_walk) = (now_ns + INTERVAL_NS, None);
     }
 
     /// Passes the last sample to the erasure meter, unless it would count the exit of `main` as a free.

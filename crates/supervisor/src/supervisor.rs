@@ -4,7 +4,7 @@
 //! or the watchdog exits. The tree is frozen at its CPU time limit even if Maxwell is unresponsive.
 //!
 //! While a scheduled job is idle, its supervisor has no timer. The job's cell sees it use CPU time
-//! again, and the engine then sends `wake`.
+//! again, and the engine then sends `wake`. So it does when a job that is rarely sampled gets busy.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -231,7 +231,7 @@ impl Supervisor {
 
     fn start(&mut self, child: Child) -> io::Result<()> {
         self.sampler.set_limits(&self.settings, &self.tree);
-        let is_passive = self.settings.is_scheduled && !self.sampler.enforces_limits(&self.tree);
+        let is_passive = self.is_passive();
         self.is_realtime = raise_priority(!is_passive);
         child.start()?;
         if self.settings.program == Program::SignalProxy {
@@ -250,6 +250,12 @@ impl Supervisor {
         }
         self.handle_requests();
         Ok(())
+    }
+
+    fn is_passive(&self) -> bool {
+        let needs_samples =
+            self.sampler.enforces_limits(&self.tree) || self.tree.may_lose_cpu_time();
+        self.settings.is_scheduled && !needs_samples
     }
 
     /// Waits for events or the next sample; returns false if Maxwell or the watchdog has exited.
@@ -304,8 +310,7 @@ impl Supervisor {
                 if self.cpu.is_frozen && self.cpu.used_ns < ceiling_ns {
                     self.freeze(false);
                 }
-                let due_ns = sys::now_ns() + self.sample_delay_ns();
-                self.next_sample_ns = Some(self.next_sample_ns.map_or(due_ns, |ns| ns.min(due_ns)));
+                self.sample_by(sys::now_ns() + self.sample_delay_ns());
             }
             Request::Signal { number: libc::SIGTERM, whole_tree: true } => self.terminate_all(),
             Request::Signal { number, whole_tree: true } => signal_each(&self.live_pids(), number),
@@ -314,7 +319,10 @@ impl Supervisor {
                 None => self.signal_main(number),
             },
             Request::Vm(request) => self.runner.send(&request),
-            Request::Wake => self.next_sample_ns = self.next_sample_ns.or(Some(0)),
+            Request::Wake => {
+                let due_ns = self.pacing.wake(self.sample_cost_ns);
+                self.sample_by(due_ns);
+            }
             Request::Kill => self.kill(),
             Request::Prepare(_) => unreachable!("BUG: a command was prepared twice; please report"),
         }
@@ -456,6 +464,10 @@ impl Supervisor {
 
     // Sampling.
 
+    fn sample_by(&mut self, due_ns: u64) {
+        self.next_sample_ns = Some(self.next_sample_ns.map_or(due_ns, |ns| ns.min(due_ns)));
+    }
+
     /// Samples the tree's usage, enforces limits and reports to Maxwell.
     fn sample(&mut self) {
         let (now_ns, spent_ns, before_ns) = (sys::now_ns(), sys::own_cpu_ns(), self.cpu.used_ns);
@@ -470,6 +482,8 @@ impl Supervisor {
             self.freeze(true);
         }
         self.pacing.record(now_ns, self.cpu.used_ns - before_ns);
+        self.pacing.is_passive = self.is_passive();
+        self.sampler.follow(&self.pacing);
         let sleeps = self.pacing.may_sleep() && self.main.status.is_none();
         self.check_limits(now_ns, sleeps);
         let limits = [self.cpu.notice_ns, self.cpu.ceiling_ns];

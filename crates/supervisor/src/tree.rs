@@ -38,6 +38,11 @@ impl Tree {
         self.cgroup.as_ref().is_some_and(|cgroup| cgroup.limits.is_some())
     }
 
+    /// Whether only frequent samples can count the CPU time of the tree's short-lived processes.
+    pub(crate) fn may_lose_cpu_time(&self) -> bool {
+        self.descendants.may_lose_cpu_time()
+    }
+
     pub(crate) fn pids(&self) -> Vec<Pid> {
         self.cgroup.as_ref().map_or_else(|| descendants().collect(), Cgroup::pids)
     }

@@ -1,7 +1,7 @@
 """The process driver: runs Linux commands under supervisors, scheduled by the auction.
 
 A per-core worker (cell) runs a command's process tree during the time slices that the command wins,
-and charges the CPU time that Linux reports (`crates/kernel/src/scheduler/tree_scheduling.rs`).
+and charges the CPU time that Linux reports (`crates/kernel/src/scheduler/tree_billing.rs`).
 
 This driver starts the command, reads its output and reports its memory use. It sends SIGTERM while
 the command can still pay for a clean shutdown, and kills the process tree when the balance is zero.
@@ -64,6 +64,8 @@ if TYPE_CHECKING:
 
 SUPERVISOR_EXIT_TIMEOUT_S: Final = 0.1
 """How long to wait for a supervisor to exit before retrying in a later epoch."""
+UNSAMPLED_NS_MAX: Final = 100_000_000
+"""The CPU time that a command can use before its supervisor is woken for an early sample."""
 
 
 class CommandTree:
@@ -100,6 +102,16 @@ class CommandTree:
         """The energy that the command's `energy_basis` describes."""
         self.measured_uj = 0
         """The part of `labelled_uj` that was charged at measured power."""
+
+    def wake_supervisor(self, metered_ns: int) -> None:
+        """Wakes the supervisor if it has missed CPU time that the worker has metered."""
+        if self.supervisor.is_asleep:
+            is_due = metered_ns != self.woken_at_ns
+        else:
+            is_due = metered_ns - max(self.woken_at_ns, self.supervisor.cpu_ns) > UNSAMPLED_NS_MAX
+        if is_due:
+            self.woken_at_ns = metered_ns
+            self.supervisor.wake()
 
 
 class ProcessDriver(CommandDriver):
@@ -402,9 +414,7 @@ class ProcessDriver(CommandDriver):
         for tree in trees:
             if tree.is_over:
                 continue
-            if tree.supervisor.is_asleep and slots[tree.entry.pid].cpu_ns != tree.woken_at_ns:
-                tree.woken_at_ns = slots[tree.entry.pid].cpu_ns
-                tree.supervisor.wake()
+            tree.wake_supervisor(slots[tree.entry.pid].cpu_ns)
             tree.monitor.tick(now_ns)
             if tree.monitor.is_running:
                 self._check_limits(tree, now_ns)
