@@ -110,6 +110,12 @@ def test_job_is_killed_while_nobody_reads_its_output(start):
     await_true("the job has exited", lambda: not is_running(pid))
 
 
+def test_text_that_the_locale_cannot_encode_is_passed_as_utf8(start, monkeypatch):
+    monkeypatch.setattr(os, "fsencode", lambda text: text.encode("ascii", "surrogateescape"))
+    _, output = start('echo 日本 "$A" "$B"', A="語", B="\udcc3\udca9")
+    assert output.read() == "日本 語 é\n"
+
+
 def test_argument_with_a_null_byte_is_rejected():
     client = ForkClient()
     with ExitStack() as stack, open(os.devnull) as stdin:

@@ -198,7 +198,7 @@ class SupervisorChannel:
         self._send("allow", _clamp_ns(ceiling_ns), _clamp_ns(notice_ns))
 
     def wake(self) -> None:
-        """Makes a sleeping supervisor sample its job again. Call this once the job has run."""
+        """Makes the supervisor sample its job soon. Call this once an idle job has run."""
         self.is_asleep = False
         self._send("wake")
 
@@ -331,7 +331,14 @@ def channel_pair() -> tuple[int, int]:
 
 
 def _c_strings(strings: Collection[str]) -> tuple[int, bytes]:
-    return len(strings), os.fsencode("\0".join((*strings, "")))
+    return len(strings), b"\0".join((*map(_encode_text, strings), b""))
+
+
+def _encode_text(text: str) -> bytes:
+    try:
+        return os.fsencode(text)
+    except UnicodeEncodeError:  # A file or a client can use characters that the locale lacks.
+        return text.encode(errors="surrogatepass")
 
 
 def _clamp_ns(cpu_ns: int) -> int:
