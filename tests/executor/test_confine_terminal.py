@@ -70,9 +70,9 @@ def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
     terminal.read_until("received SIGINT SIGWINCH SIGCONT")
     terminal.write(CTRL_Z)
     terminal.read_until("ready> ")
-    terminal.run("kill %1")
+    output = terminal.run("kill %1")  # This also resumes the job, which may print at once.
     terminal.write(b"fg\n")
-    output = terminal.read_until("ready> ")
+    output += terminal.read_until("ready> ")
     assert "SIGTERM" in output
     assert "SIGTERM SIGTERM" not in output
     assert "finished after" in output
