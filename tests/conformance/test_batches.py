@@ -94,6 +94,7 @@ def test_kill_cancels_the_queue(kind, shared_deployment, work, journal):
     assert cli("submit", "--node", deployment.home.state, *flags, "--", *command).out == b"long\n"
     await_true("two jobs run", lambda: journal.read_text() == "x\nx\n")
     assert "99,998" in deployment.worker.request("ps")
+    assert deployment.worker.request("ps", "long").split()[0] == "batch"
     deployment.worker.request("kill", "long")
     done = cli("wait", "long", "--json", "--node", deployment.worker.state)
     progress = json.loads(done.out)[0]["batch"]

@@ -82,3 +82,9 @@ def test_fleet_warns_about_processes_that_could_not_be_killed(monkeypatch):
     command = {"name": "job", "command": ["true"], "funds": "10 J"}
     report = run([command], budget="10 J", deterministic=False).report
     assert "job: failed to kill 2 processes owned by another user" in report.warnings
+
+
+def test_memory_limit_is_named_in_every_mode(monitor):
+    monitor.on_report(("limit", "memory", 1 << 20))
+    finish(monitor, -SIGKILL)
+    assert "the limit is 1 MiB" in monitor.exit_status().reason

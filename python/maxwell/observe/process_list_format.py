@@ -28,7 +28,8 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     """Returns a header and one line per process, followed by a table of the batches, if any."""
     if batches := [p for p in processes if p.batch]:
         jobs = [p for p in processes if not p.batch]
-        return [*process_lines(jobs, width), "", *batch_lines(batches, width)]
+        job_lines = [*process_lines(jobs, width), ""] if jobs else []
+        return [*job_lines, *batch_lines(batches, width)]
     columns = [
         Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),

@@ -67,8 +67,6 @@ class CommandMonitor:
             case ("limit", "memory", int(size)):
                 limit = format_bytes(self._memory_max_bytes)
                 reason = f"used {format_bytes(size)} of memory (the limit is {limit})"
-                if self._on_cell:
-                    reason = f"used {size:,} bytes of memory, which exceeds its limit"
                 self._on_limit(ExitStatus("out_of_memory", "memory_max", reason))
             case ("limit", "processes", int(count)):
                 reason = f"exceeded the process limit with {count:,} processes"
