@@ -15,7 +15,7 @@ in one cgroup per job.
   between computing and sleeping. It should be at most 1.1 times the default scheduler's.
 - Fairness: the CPU times of three equal jobs on two CPUs should be within 10 % of their mean.
 
-By default, the first three run in an emulated guest with one CPU, whose clock counts instructions,
+By default, the first four run in an emulated guest with one CPU, whose clock counts instructions,
 and the last two in one with two CPUs and the host's clock. The results are labelled as emulated.
 `--load-into-host` measures this machine instead. It needs root, and temporarily replaces the
 scheduler of every process.
@@ -32,12 +32,21 @@ import sys
 import tempfile
 from collections import defaultdict
 from contextlib import redirect_stdout
+from functools import partial
+from itertools import product
 from pathlib import Path
 from statistics import mean, median
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from harness import REPOSITORY, emit, note, parse_options, percentile
-from harness.scheduler_jobs import Job, run_jobs
+from harness.scheduler_jobs import (
+    PYTHON_BARRIER,
+    SHELL_BARRIER,
+    Job,
+    Launcher,
+    open_scheduler,
+    run_jobs,
+)
 from wakeup import SLEEP_NS, latencies, native_waker
 
 sys.path.append(str(REPOSITORY / "tests"))
@@ -45,7 +54,11 @@ sys.path.append(str(REPOSITORY / "tests"))
 from vm.nested.identity import in_outer_guest
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
+
+Trial: TypeAlias = "Callable[[Launcher], list[float]]"
+Report: TypeAlias = "Callable[[str], None]"
+"""Prints results once the plan has run, given a prefix for their descriptions."""
 
 BUSY_JOBS: Final = 100
 THROUGHPUT_MIN: Final = 0.97
@@ -55,7 +68,7 @@ SHORT_SLEEP_NS: Final = 100_000
 WAKEUPS_MIN: Final = 0.5
 MAKESPAN_TIMES_PEER: Final = 1.1
 DEVIATION_MAX: Final = 0.1
-SPIN: Final = ("sh", "-c", "while :; do :; done")
+SPIN: Final = ("sh", "-c", f"{SHELL_BARRIER}; while :; do :; done")
 NAMES: Final = {
     "default": "default scheduler",
     "freezer": "freezer",
@@ -64,14 +77,16 @@ NAMES: Final = {
 GUEST_WAKER: Final = REPOSITORY / "build" / "waker"
 """The guest has no compiler, so the host builds the program and the guest's disk includes it."""
 
-PRELUDE: Final = """
+PRELUDE: Final = f"""
 import sys, time
 delay, amount = map(float, sys.argv[1:])
+{PYTHON_BARRIER}
 start = float(open("started_at").read()) + delay
-time.sleep(max(start - time.monotonic(), 0))
 """
-"""Waits until all interpreters have started."""
+"""The measurement starts `delay` seconds after all interpreters have started."""
 COUNTER: Final = """
+while time.monotonic() < start:
+    sum(range(500))
 end, count, used = start + amount, 0, time.process_time()
 while time.monotonic() < end:
     sum(range(500))
@@ -80,6 +95,7 @@ print(count, time.process_time() - used)
 """
 """Prints its iterations and its CPU time in a period that is the same for all jobs."""
 ALTERNATOR: Final = """
+time.sleep(max(start - time.monotonic(), 0))
 for _ in range(int(amount)):
     end = time.process_time() + 0.1
     while time.process_time() < end:
@@ -94,50 +110,72 @@ def cpu_count() -> int:
     return len(os.sched_getaffinity(0))
 
 
+class Plan:
+    """Collects trials and runs them by scheduler, because a node is slow to start in a guest."""
+
+    def __init__(self) -> None:
+        self._trials: defaultdict[tuple[str, int], list[tuple[str, Trial, list[float]]]]
+        self._trials = defaultdict(list)
+
+    def add(self, name: str, scheduler: str, trial: Trial, cpus: int | None = None) -> list[float]:
+        """Returns the list to which `run` adds the trial's samples."""
+        samples: list[float] = []
+        self._trials[scheduler, cpus or cpu_count()].append((name, trial, samples))
+        return samples
+
+    def run(self) -> None:
+        for (scheduler, cpus), trials in self._trials.items():
+            with open_scheduler(scheduler, cpus) as launcher:
+                for name, trial, samples in trials:
+                    note(f"schedulers: {NAMES[scheduler]}, {name}")
+                    samples.extend(trial(launcher))
+
+
 def run_scripts(
-    scheduler: str, script: str, amounts: Sequence[float], cpus: int | None = None
+    launcher: Launcher, script: str, amounts: Sequence[float], delay_s: float = 0.3
 ) -> list[list[float]]:
     """Runs a job for each of `amounts`, and returns the numbers that each printed."""
-    # Under the host's clock, an emulated interpreter takes ten times as long to start.
-    start_s = 0.5 if in_outer_guest() and cpu_count() > 1 else 0.03
-    command = [sys.executable, "-IS", "-c", PRELUDE + script, str(0.3 + start_s * len(amounts))]
-    outputs = run_jobs(scheduler, [Job([*command, str(x)]) for x in amounts], cpus=cpus)
+    command = [sys.executable, "-IS", "-c", PRELUDE + script, str(delay_s)]
+    outputs = run_jobs(launcher, [Job([*command, str(x)]) for x in amounts])
     return [list(map(float, output.split())) for output in outputs]
 
 
-def iterations_per_s(scheduler: str, jobs: int, seconds: float) -> float:
-    return sum(count for count, _ in run_scripts(scheduler, COUNTER, [seconds] * jobs)) / seconds
-
-
 def waker_argv(program: Path, sleep_ns: int, seconds: float) -> list[str]:
-    return ["sh", "-c", 'sleep 0.5; exec "$@"', "sh", str(program), str(sleep_ns), str(seconds)]
+    script = f'{SHELL_BARRIER}; sleep 0.5; exec "$@"'
+    return ["sh", "-c", script, "sh", str(program), str(sleep_ns), str(seconds)]
 
 
-def wakeup_latencies_us(scheduler: str, waker: Job, busy: Job, count: int) -> list[float]:
-    [output] = run_jobs(scheduler, [waker], background=[busy] * count)
+def wakeup_latencies_us(waker: Job, busy: Job, count: int, launcher: Launcher) -> list[float]:
+    [output] = run_jobs(launcher, [waker], background=[busy] * count)
     return latencies(output)
 
 
-def measure_throughput(label: str, jobs: int, seconds: float, rounds: int) -> None:
-    rates: defaultdict[str, list[float]] = defaultdict(list)
+def plan_throughput(plan: Plan, jobs: int, seconds: float) -> Report:
     is_busy = jobs == BUSY_JOBS
     schedulers = ["kernel"] if is_busy else ["kernel", "freezer"]
     minimum = BUSY_THROUGHPUT_MIN if is_busy else THROUGHPUT_MIN
-    for scheduler in ["default", *schedulers] * rounds:
-        note(f"schedulers: throughput of {jobs} jobs, {NAMES[scheduler]}")
-        rates[scheduler].append(iterations_per_s(scheduler, jobs, seconds))
-    for scheduler in schedulers:
-        emit(
-            f"schedulers_throughput_{scheduler}_n{jobs}",
-            median(rates[scheduler]) / median(rates["default"]),
-            "ratio",
-            what=f"{label}{NAMES[scheduler]}, throughput of {jobs} busy job{'s' * (jobs > 1)} "
-            "relative to the default scheduler",
-            minimum=minimum if scheduler == "kernel" else None,
-        )
+
+    def trial(launcher: Launcher) -> list[float]:
+        outputs = run_scripts(launcher, COUNTER, [seconds] * jobs, delay_s=1 if is_busy else 0.3)
+        return [sum(count for count, _ in outputs)]
+
+    name = f"throughput of {jobs} busy job{'s' * (jobs > 1)}"
+    counts = {key: plan.add(name, key, trial) for key in ("default", *schedulers)}
+
+    def report(label: str) -> None:
+        for scheduler in schedulers:
+            emit(
+                f"schedulers_throughput_{scheduler}_n{jobs}",
+                median(counts[scheduler]) / median(counts["default"]),
+                "ratio",
+                what=f"{label}{NAMES[scheduler]}, {name} relative to the default scheduler",
+                minimum=minimum if scheduler == "kernel" else None,
+            )
+
+    return report
 
 
-def measure_latency(label: str, program: Path, busy: int, seconds: float, rounds: int) -> None:
+def plan_latency(plan: Plan, program: Path, busy: int, seconds: float) -> Report:
     wake = waker_argv(program, SLEEP_NS, seconds)
     weighted = Job(wake, bid=128, weight=10_000), Job(SPIN, weight=1)
     cases = {
@@ -146,12 +184,15 @@ def measure_latency(label: str, program: Path, busy: int, seconds: float, rounds
         "weighted": ("default scheduler, weights 10,000 to 1", "default", *weighted),
         "equal": ("default scheduler, equal weights", "default", Job(wake), Job(SPIN)),
     }
-    samples: defaultdict[str, list[float]] = defaultdict(list)
-    for key, (name, *case) in [*cases.items()] * rounds:
-        note(f"schedulers: wake-ups among {busy} jobs, {name}")
-        samples[key] += wakeup_latencies_us(*case, busy)
-    for per_cent in (99, 50):
-        for key in ("weighted", "equal", "freezer"):
+    samples = {
+        key: plan.add(
+            f"wake-ups among {busy} jobs", scheduler, partial(wakeup_latencies_us, waker, job, busy)
+        )
+        for key, (_, scheduler, waker, job) in cases.items()
+    }
+
+    def report(label: str) -> None:
+        for per_cent, key in product((99, 50), LATENCY_TIMES_PEER):
             emit(
                 f"schedulers_wakeup_p{per_cent}_against_{key}",
                 percentile(sorted(samples["kernel"]), per_cent),
@@ -163,82 +204,85 @@ def measure_latency(label: str, program: Path, busy: int, seconds: float, rounds
                 more={"wakeups": len(samples["kernel"]), "peer_wakeups": len(samples[key])},
             )
 
+    return report
 
-def measure_short_sleeps(label: str, program: Path, seconds: float) -> None:
-    rates: dict[str, float] = {}
-    for scheduler in ("default", "kernel"):
-        note(f"schedulers: short sleeps, {NAMES[scheduler]}")
+
+def plan_short_sleeps(plan: Plan, program: Path, seconds: float) -> Report:
+    def trial(launcher: Launcher) -> list[float]:
         waker = Job(waker_argv(program, SHORT_SLEEP_NS, seconds))
-        delays = wakeup_latencies_us(scheduler, waker, Job(SPIN), cpu_count())
-        rates[scheduler] = len(delays) / seconds
-    emit(
+        return [len(wakeup_latencies_us(waker, Job(SPIN), cpu_count(), launcher)) / seconds]
+
+    default, kernel = (plan.add("short sleeps", key, trial) for key in ("default", "kernel"))
+    return lambda label: emit(
         "schedulers_short_sleeps",
-        rates["kernel"],
+        median(kernel),
         "1/s",
         what=f"{label}kernel scheduler, wake-ups from 100 µs sleeps beside an equal busy job",
         peer=NAMES["default"],
-        peer_value=rates["default"],
-        minimum=round(WAKEUPS_MIN * rates["default"]),
+        peer_value=median(default),
+        minimum=round(WAKEUPS_MIN * median(default)),
     )
 
 
-def measure_makespan(label: str, longest: int) -> None:
+def plan_makespan(plan: Plan, longest: int) -> Report:
     """Each CPU's share is one long, one medium and one short job, in a seeded random order."""
-    lengths = [longest, longest // 2, longest // 6] * cpu_count()
+    cpus = cpu_count()
+    lengths = [longest, longest // 2, longest // 6] * cpus
     random.Random(0).shuffle(lengths)
-    makespans: dict[str, float] = {}
-    for scheduler in ("default", "kernel"):
-        note(f"schedulers: makespan, {NAMES[scheduler]}")
-        [makespans[scheduler]] = max(run_scripts(scheduler, ALTERNATOR, lengths))
-    emit(
-        "schedulers_makespan",
-        makespans["kernel"],
+
+    def trial(launcher: Launcher) -> list[float]:
+        return max(run_scripts(launcher, ALTERNATOR, lengths, delay_s=1 if cpus > 1 else 0.3))
+
+    default, kernel = (plan.add("makespan", key, trial) for key in ("default", "kernel"))
+    return lambda label: emit(
+        f"schedulers_makespan_n{cpus}",
+        median(kernel),
         "s",
         what=f"{label}kernel scheduler, makespan of {len(lengths)} uneven jobs on "
-        f"{cpu_count()} CPUs",
+        f"{cpus} CPU{'s' * (cpus > 1)}",
         peer=NAMES["default"],
-        peer_value=makespans["default"],
+        peer_value=median(default),
         times_peer=MAKESPAN_TIMES_PEER,
     )
 
 
-def measure_fairness(label: str, seconds: float) -> None:
-    deviations: dict[str, float] = {}
-    for scheduler in ("default", "kernel"):
-        note(f"schedulers: three jobs on two CPUs, {NAMES[scheduler]}")
-        used = [used_s for _, used_s in run_scripts(scheduler, COUNTER, [seconds] * 3, cpus=2)]
-        deviations[scheduler] = max(abs(x / mean(used) - 1) for x in used)
-    emit(
+def plan_fairness(plan: Plan, seconds: float) -> Report:
+    def trial(launcher: Launcher) -> list[float]:
+        used = [used_s for _, used_s in run_scripts(launcher, COUNTER, [seconds] * 3, delay_s=1)]
+        return [max(abs(x / mean(used) - 1) for x in used)]
+
+    default, kernel = (plan.add("fairness", key, trial, cpus=2) for key in ("default", "kernel"))
+    return lambda label: emit(
         "schedulers_three_on_two",
-        deviations["kernel"],
+        median(kernel),
         "ratio",
         what=f"{label}kernel scheduler, largest deviation from the mean CPU time of three equal "
         "jobs on two CPUs",
         peer=NAMES["default"],
-        peer_value=deviations["default"],
+        peer_value=median(default),
         target=DEVIATION_MAX,
     )
 
 
-def measure(*, is_short: bool) -> None:
+def measure(directory: Path, *, is_short: bool) -> None:
     """Measures the kernel that this process runs on."""
-    is_emulated = in_outer_guest()
-    label = "emulated: " if is_emulated else ""
-    if cpu_count() > 1:
-        measure_makespan(label, 6 if is_short else 24)
-        measure_fairness(label, 0.5 if is_short else 10)
-        if is_emulated:  # Emulated CPUs take turns, which distorts speeds and short delays.
-            return
-    # Instruction counts do not vary with the host's load, so one round is enough.
-    rounds = 1 if is_emulated or is_short else 3
-    seconds = 0.2 if is_short else 1 if is_emulated else 3
-    for jobs in (2,) if is_short else (1, 10, BUSY_JOBS):
-        measure_throughput(label, jobs, seconds, rounds)
-    with tempfile.TemporaryDirectory() as directory:
-        program = GUEST_WAKER if is_emulated else native_waker(Path(directory))
+    is_emulated, has_cpus = in_outer_guest(), cpu_count() > 1
+    plan = Plan()
+    reports = [plan_makespan(plan, 6 if is_short else 24 if has_cpus else 12)]
+    if has_cpus:
+        reports.append(plan_fairness(plan, 0.5 if is_short else 10))
+    if not (is_emulated and has_cpus):  # Emulated CPUs take turns, which distorts short times.
+        seconds = 0.2 if is_short else 1 if is_emulated else 3
+        counts = (2,) if is_short else (1, 10, BUSY_JOBS)
+        reports += [plan_throughput(plan, jobs, seconds) for jobs in counts]
+        program = GUEST_WAKER if is_emulated else native_waker(directory)
         busy = 3 if is_short else max(BUSY_JOBS, 2 * cpu_count())
-        measure_latency(label, program, busy, seconds, rounds)
-        measure_short_sleeps(label, program, seconds)
+        reports.append(plan_short_sleeps(plan, program, seconds))
+        reports.append(plan_latency(plan, program, busy, seconds))
+    for _ in range(1 if is_emulated or is_short else 3):
+        plan.run()
+    for report in reports:
+        report("emulated: " if is_emulated else "")
 
 
 def measure_in_guests(*, is_short: bool) -> None:
@@ -256,6 +300,8 @@ def measure_in_guests(*, is_short: bool) -> None:
             redirect_stdout(sys.stderr),
             boot(Path(directory), guest_type=guest_type) as guest,
         ):
+            # QEMU translates a library again for each address at which it is loaded.
+            assert guest.run("sysctl", "-qw", "kernel.randomize_va_space=0").status == 0
             if guest.run("sh", "-c", '"$@" >/tmp/results', "sh", *command).status:
                 sys.exit("bench: the benchmark failed in the guest")
             lines = guest.run("cat", "/tmp/results").output.splitlines()
@@ -269,7 +315,8 @@ def main() -> None:
         __doc__ or "", load_into_host="load the BPF scheduler into this machine's kernel"
     )
     if options.load_into_host:
-        measure(is_short=options.smoke)
+        with tempfile.TemporaryDirectory() as directory:
+            measure(Path(directory), is_short=options.smoke)
     else:
         measure_in_guests(is_short=options.smoke)
 

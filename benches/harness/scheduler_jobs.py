@@ -8,19 +8,33 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from maxwell.client.temporary_node import LocalNode
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
+    from contextlib import AbstractContextManager
+
+    from maxwell.client.sync import SyncNode, SyncProcess
 
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 TIMEOUT_S: Final = 300
-_WRAPPER: Final = 'echo >>ready; : <gate; "$@" >"$0.out"; echo $? >"$0.fifo"'
-"""Waits at a FIFO until all jobs have started, and reports its exit status through another."""
+_ACCOUNT_NUMBERS: Final = itertools.count()
+SHELL_BARRIER: Final = "echo >>ready; : <gate"
+"""Waits at a FIFO until all jobs have reached this point."""
+PYTHON_BARRIER: Final = """
+with open("ready", "a") as ready:
+    print(file=ready)
+open("gate").close()
+"""
+"""The same in Python, so that the start of the interpreter is not measured."""
+_WRAPPER: Final = '"$@" >"$0.out"; echo $? >"$0.fifo"'
+"""Reports the exit status through a FIFO."""
 
 
 class Job(NamedTuple):
@@ -31,26 +45,39 @@ class Job(NamedTuple):
     weight: int = 100
 
 
+Launcher: TypeAlias = "Callable[[Path], AbstractContextManager[Callable[[Job], object]]]"
+"""Given a directory, provides a function that starts a job there. Ends the jobs on exit."""
+
+
+@contextmanager
+def open_scheduler(scheduler: str, cpus: int) -> Generator[Launcher]:
+    """Provides a launcher whose jobs share the first `cpus` CPUs."""
+    if scheduler == "default":
+        yield partial(_cgroups, cpus=sorted(os.sched_getaffinity(0))[:cpus])
+        return
+    options = ["--scheduler", scheduler, "--cells", str(cpus), "--budget", "10 MJ"]
+    with _in_root_cgroup(), LocalNode(options) as node:
+        yield partial(_node_jobs, node=node)
+        # After an ejection, the figures would be the freezer's.
+        if scheduler == "kernel":
+            assert not node.info().scheduler_ejections, "Linux ejected the scheduler"
+
+
 def run_jobs(
-    scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = (), cpus: int | None = None
+    launcher: Launcher, jobs: Sequence[Job], background: Sequence[Job] = ()
 ) -> list[bytes]:
     """Starts all jobs at once, and returns the output of `jobs`. Then kills `background`.
 
-    The jobs share the first `cpus` CPUs, or all of them. The file `started_at` in their directory
-    holds the monotonic time of their start.
+    Each job must begin with one of the barriers. The file `started_at` in their directory then
+    holds the monotonic time at which it opened.
     """
-    allowed = sorted(os.sched_getaffinity(0))[:cpus]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="maxwell-bench-")))
         everything = [*jobs, *background]
         for name in ("gate", *(f"{index}.fifo" for index in range(len(everything)))):
             os.mkfifo(directory / name)
         (directory / "ready").touch()
-        launch = stack.enter_context(
-            _cgroups(directory, allowed)
-            if scheduler == "default"
-            else _node(directory, scheduler, len(allowed))
-        )
+        launch = stack.enter_context(launcher(directory))
         for index, job in enumerate(everything):
             launch(job._replace(argv=["sh", "-c", _WRAPPER, str(index), *job.argv]))
         _wait_until(lambda: (directory / "ready").stat().st_size == len(everything))
@@ -81,20 +108,22 @@ def _in_root_cgroup() -> Generator[None]:
 
 
 @contextmanager
-def _node(directory: Path, scheduler: str, cells: int) -> Generator[Callable[[Job], object]]:
-    options = ["--scheduler", scheduler, "--cells", str(cells), "--budget", "10 MJ"]
-    with _in_root_cgroup(), LocalNode(options) as node:
-        accounts = (f"account-{number}" for number in itertools.count())
+def _node_jobs(directory: Path, node: SyncNode) -> Generator[Callable[[Job], object]]:
+    processes: list[SyncProcess] = []
 
-        def launch(job: Job) -> None:
-            account = next(accounts)
-            node.open_account(account, funds="5 kJ")
+    def launch(job: Job) -> None:
+        account = f"account-{next(_ACCOUNT_NUMBERS)}"
+        node.open_account(account, funds="5 kJ")
+        processes.append(
             node.submit(job.argv, cwd=directory, account=account, funds="5 kJ", bid=job.bid)
+        )
 
-        yield launch
-        # After an ejection, the figures would be the freezer's.
-        if scheduler == "kernel":
-            assert not node.info().scheduler_ejections, "Linux ejected the scheduler"
+    yield launch
+    for process in processes:
+        with suppress(NodeError):  # It has already exited.
+            process.kill()
+    for process in processes:
+        process.wait()
 
 
 @contextmanager
