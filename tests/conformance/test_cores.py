@@ -237,7 +237,6 @@ class TestOnNode:
         with maxwell.connect_sync(node.state) as client:
             spin = ["sh", "-c", "echo $$; while :; do :; done"]
             jobs = [client.submit(spin, funds="1 kJ") for _ in range(4)]
-            # Jobs start on each core in turn, so the first and the third start together.
             for job in jobs[1::2]:
                 job.kill()
                 job.wait()

@@ -68,6 +68,12 @@ impl CoreTable {
         cores.iter().map(|&core| self.cores[core].cpu).collect()
     }
 
+    /// Returns the cores whose CPU number satisfies `filter`, in ascending order.
+    #[must_use]
+    pub fn cores_of(&self, filter: impl Fn(usize) -> bool) -> Vec<usize> {
+        (0..self.count()).filter(|&core| filter(self.cores[core].cpu)).collect()
+    }
+
     /// Returns the user of a core.
     #[must_use]
     pub fn holder(&self, core: usize) -> Option<Holder> {

@@ -10,6 +10,7 @@ mod kernel_job;
 
 use serde::Deserialize;
 
+use crate::core_table::CoreTable;
 pub use core_claim::CoreClaim;
 use freezer::Freezer;
 pub use freezer::FreezerConfig;
@@ -31,8 +32,6 @@ pub struct ProcessTreeConfig {
     pub core_pj_per_ns: u64,
     /// How many cores the tree may use at once.
     pub cores: usize,
-    /// The cores that it was started on, by the number of their cell.
-    pub affinity: Vec<usize>,
     /// Whether the tree pays the erasure tax.
     #[serde(default)]
     pub erasure_tax: bool,
@@ -80,10 +79,12 @@ pub struct ProcessTree {
 impl ProcessTree {
     /// Attaches to a running process tree.
     #[must_use]
-    pub fn new(config: ProcessTreeConfig, now_ns: u64) -> Self {
+    pub fn new(config: ProcessTreeConfig, table: &CoreTable, now_ns: u64) -> Self {
+        let freezer = Freezer::new(config.hold);
+        let affinity = table.cores_of(affinity::cpus_of(&freezer));
         Self {
-            freezer: Freezer::new(config.hold),
-            claim: Box::new(CoreClaim::new(config.cores, config.affinity, now_ns)),
+            freezer,
+            claim: Box::new(CoreClaim::new(config.cores, affinity, now_ns)),
             core_pj_per_ns: config.core_pj_per_ns,
             sampled_ns: 0,
             charged_ns: 0,

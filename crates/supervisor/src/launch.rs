@@ -122,7 +122,7 @@ impl Launch<'_> {
         start.read_exact(&mut [0])?;
         // Until now the child could run on any CPU, so a busy one did not delay its setup.
         if !settings.cpus.is_empty() {
-            sys::set_affinity(&settings.cpus)?;
+            sys::set_affinity(&choose_cpus(&settings.cpus, settings.cores, sys::current_cpu()))?;
         }
         self.release_signals();
         Err(execute(&argv, &environ))
@@ -169,6 +169,14 @@ impl Launch<'_> {
         };
         mask.set_mask();
     }
+}
+
+/// Returns `cores` consecutive CPUs of `cpus`, from the one on which Linux has just woken the child.
+/// That one is likely to be free.
+fn choose_cpus(cpus: &[u32], cores: Option<u32>, current: Option<u32>) -> Vec<u32> {
+    let first = cpus.iter().position(|&cpu| Some(cpu) == current).unwrap_or(0);
+    let count = cores.map_or(cpus.len(), |cores| cpus.len().min(cores as usize));
+    cpus.iter().cycle().skip(first).take(count).copied().collect()
 }
 
 fn spec_file(spec: &[u8]) -> io::Result<File> {
@@ -219,4 +227,16 @@ fn execute(argv: &[CString], environ: &[CString]) -> io::Error {
         }
     }
     last_error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::choose_cpus;
+
+    #[test]
+    fn a_command_starts_on_the_current_cpu_if_it_may() {
+        assert_eq!(choose_cpus(&[0, 2, 4], Some(2), Some(4)), [4, 0]);
+        assert_eq!(choose_cpus(&[0, 2, 4], Some(1), Some(3)), [0]);
+        assert_eq!(choose_cpus(&[0, 2, 4], None, Some(2)), [2, 4, 0]);
+    }
 }

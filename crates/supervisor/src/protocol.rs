@@ -37,6 +37,8 @@ pub(crate) struct Settings {
     pub(crate) spec: Vec<u8>,
     pub(crate) process_group: Pid,
     pub(crate) cpus: Vec<u32>,
+    /// How many of `cpus` the command starts on; `None` means all.
+    pub(crate) cores: Option<u32>,
     pub(crate) is_scheduled: bool,
     pub(crate) memory_max: Option<u64>,
     pub(crate) processes_max: u64,
@@ -144,6 +146,7 @@ impl<'a> Decoder<'a> {
                     settings.cpus =
                         (0..self.array()?).map(|_| self.int()).collect::<Option<_>>()?;
                 }
+                "cores" => settings.cores = self.optional(Self::int)?,
                 "is_scheduled" => settings.is_scheduled = self.flag()?,
                 "memory_max" => settings.memory_max = self.optional(Self::int)?,
                 "processes_max" => settings.processes_max = self.int()?,

@@ -461,6 +461,12 @@ pub(crate) fn set_affinity(cpus: &[u32]) -> io::Result<()> {
         .map(drop)
 }
 
+/// Returns the CPU that this thread is running on.
+pub(crate) fn current_cpu() -> Option<u32> {
+    // SAFETY: the function takes no arguments.
+    u32::try_from(unsafe { libc::sched_getcpu() }).ok()
+}
+
 /// Returns the number of CPUs that this process may use.
 pub(crate) fn cpu_count() -> u64 {
     let mut mask: CpuMask = [0; _];

@@ -234,7 +234,6 @@ class Placement(Subsystem):
         self._placed[cell.number] += 1
         self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
         cores = node.cells if config.cores == ALL_CORES else config.cores
-        cpus, tree_fields = self._cells.assign(cores) if entry.capabilities.tasks else ([], {})
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
@@ -254,8 +253,8 @@ class Placement(Subsystem):
             # The owner may have changed the bid while the driver was starting the process.
             bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
             message = {**common, **bid, **driver_fields, "credits": purse}
-            if tree_fields:
-                message["tree"] = cast("Message", message["tree"]) | tree_fields
+            if entry.capabilities.tasks:
+                message["tree"] = cast("Message", message["tree"]) | {"cores": cores}
             self._cells.spawn(entry.pid, cell, message)
 
         if entry.capabilities.movable:
@@ -263,7 +262,7 @@ class Placement(Subsystem):
         else:
             self._processes.begin(entry)  # Started processes are never migrated.
         entry.is_scheduled = False
-        self._engine.driver_of(config).start(entry, cpus, spawn)
+        self._engine.driver_of(config).start(entry, self._cells.cpus, spawn)
 
     # Work stealing.
 

@@ -89,12 +89,12 @@ class SupervisorChannel:
         Args:
             argv: the command.
             environ: the environment; defaults to the supervisor's.
-            cores: the number of cores to use; all available by default.
+            cores: how many of `cpus` the command starts on; all by default.
             memory_max: the tree's memory limit in bytes.
             processes_max: the tree's process limit.
             meter: one of `cgroups.METERS`, or empty for the first available. A forked
                 supervisor uses the fork server's meter instead.
-            cpus: the CPUs of the worker processes that host the command; overrides `cores`.
+            cpus: the CPUs to choose from; by default, those that this process may use.
             is_held: whether a worker process schedules the command instead of the supervisor.
             umask: the file mode creation mask; inherited by default.
             erasure_tax: whether the command is taxed on the memory that it releases.
@@ -115,7 +115,8 @@ class SupervisorChannel:
             "spec": spec,
             # Only a standalone command receives terminal signals.
             "process_group": 0 if is_held else os.getpgrp(),
-            "cpus": list(cpus) or _choose_cores(cores),
+            "cpus": list(cpus) or sorted(os.sched_getaffinity(0) if cores else ()),
+            "cores": cores or None,
             "is_scheduled": is_held,
             "memory_max": memory_max,
             "processes_max": processes_max,
@@ -384,11 +385,3 @@ def _signal_settings(main: int) -> dict[str, object] | None:
     if not HAS_CHILDREN:
         return None
     return {"by": "signals", "main": main, "tick_ns": TICK_NS}
-
-
-def _choose_cores(count: int | None) -> list[int]:
-    """Chooses cores from a PID-based offset, so that concurrent runs spread out."""
-    if count is None or count >= len(cores := sorted(os.sched_getaffinity(0))):
-        return []
-    first = os.getpid() % len(cores)
-    return [cores[(first + offset) % len(cores)] for offset in range(count)]

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io::Read;
 
 use rustix::process::Pid;
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::freezer::Freezer;
 
@@ -49,6 +49,13 @@ fn runnable_cpu(stat: &str) -> Option<usize> {
     // proc(5): `state` is field 3 and `processor` is field 39.
     fields.next().filter(|&state| state == "R")?;
     fields.nth(35)?.parse().ok()
+}
+
+/// Returns whether the tree's first thread may run on a CPU.
+pub(super) fn cpus_of(freezer: &Freezer) -> impl Fn(usize) -> bool + use<> {
+    let first = freezer.thread_ids().into_iter().find_map(Pid::from_raw);
+    let set = first.and_then(|thread| sched_getaffinity(Some(thread)).ok());
+    move |cpu| cpu < CpuSet::MAX_CPU && set.is_some_and(|set| set.is_set(cpu))
 }
 
 /// Restricts every thread of the tree to `cpus`.

@@ -44,9 +44,8 @@ pub struct CoreClaim {
 impl CoreClaim {
     /// Creates the claim of a tree that is running on the cores `affinity`.
     #[must_use]
-    pub fn new(limit: usize, mut affinity: Vec<usize>, now_ns: u64) -> Self {
+    pub fn new(limit: usize, affinity: Vec<usize>, now_ns: u64) -> Self {
         let home = affinity.first().copied().unwrap_or(0);
-        affinity.sort_unstable();
         let (limit, changed_ns, polled_ns) = (limit.max(1), now_ns, now_ns);
         Self { limit, affinity, home, changed_ns, polled_ns, ..Self::default() }
     }

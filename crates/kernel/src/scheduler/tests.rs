@@ -129,7 +129,6 @@ impl Fixture {
                 hold,
                 core_pj_per_ns: CORE_PJ_PER_NS,
                 cores: 1,
-                affinity: vec![0],
                 erasure_tax: false,
             }),
         }

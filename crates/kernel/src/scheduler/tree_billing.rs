@@ -17,13 +17,13 @@ impl Cell {
     /// Registers a process tree that the parent has started.
     pub(super) fn spawn_tree(&mut self, spawn: &Spawn, config: ProcessTreeConfig) -> Result<()> {
         let (now, count) = (self.clock.now_ns(), self.market.table.count());
-        if count == 0 || config.affinity.iter().any(|&core| core >= count) {
+        if count == 0 {
             return Err(KernelError::Protocol(format!("no cores for process {}", spawn.pid)));
         }
         if let Some(slot @ JOB_SLOTS..) = config.kernel_slot {
             return Err(KernelError::Protocol(format!("invalid BPF job slot {slot}")));
         }
-        let tree = ProcessTree::new(config, now);
+        let tree = ProcessTree::new(config, &self.market.table, now);
         let account = self.account(spawn.account, spawn.quality_ppm)?;
         let rates = RentRates {
             per_process: self.config.rent_per_process,

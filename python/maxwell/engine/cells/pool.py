@@ -52,6 +52,7 @@ class CellPool:
     Attributes:
         cells: the cells, indexed by cell number. The command cell is last.
         command_cell: the cell that holds the balances of all commands and VMs, if there is one.
+        cpus: the CPUs on which commands run.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
     """
 
@@ -65,8 +66,7 @@ class CellPool:
     ) -> None:
         self._settings = settings or {}
         self._fds = fds
-        self._cpus: list[int] = []
-        self._next_core = 0
+        self.cpus: list[int] = []
         self._clock = clock
         self._energy = energy
         self._selector = selectors.DefaultSelector()
@@ -153,7 +153,7 @@ class CellPool:
             self.loads.append(0)
             if cell.runs_commands:
                 self.command_cell = cell
-                self._cpus = [core.cpu for core in node_cores(number)]
+                self.cpus = [core.cpu for core in node_cores(number)]
             _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)
             self._selector.register(cell, selectors.EVENT_READ)
@@ -201,16 +201,6 @@ class CellPool:
         """Queues a message for all cells."""
         for cell in self.cells:
             cell.queue(message)
-
-    def assign(self, cores: int) -> tuple[list[int], Message]:
-        """Returns the CPUs on which a command starts, and the fields that tell its cell so.
-
-        Commands start on each core in turn. The cell moves them if that core is not free.
-        """
-        first, count = self._next_core, len(self._cpus)
-        numbers = [(first + offset) % count for offset in range(cores)]
-        self._next_core = (first + cores) % count
-        return sorted({self._cpus[n] for n in numbers}), {"cores": cores, "affinity": numbers}
 
     def spawn(self, pid: int, cell: Cell, message: Message) -> None:
         """Queues a process's `spawn` message for its cell."""

@@ -99,12 +99,6 @@ class KernelCellPool(CellPool):
             raise load_error(error) from error
         self._reloads += 1
 
-    def assign(self, cores: int) -> tuple[list[int], Message]:
-        """Allows a command all of the cells' CPUs. The BPF program limits it to `cores` at once."""
-        if self.ejection_reason is not None:
-            return super().assign(cores)
-        return sorted(self._cpus), {"cores": cores, "affinity": list(range(len(self._cpus)))}
-
     def spawn(self, pid: int, cell: Cell, message: Message) -> None:
         """Registers a command's cgroup, then sends `message` to its cell."""
         tree = cast("Message | None", message.get("tree"))

@@ -199,6 +199,8 @@ class ProcessDriver(CommandDriver):
             launch.argv,
             environ=launch.environ,
             cpus=cpus,
+            # The kernel scheduler enforces the core limit without narrowing the affinity.
+            cores=entry.config.cores if self._engine.config.scheduler == "freezer" else None,
             memory_max=launch.memory_max,
             is_held=True,
             umask=entry.config.umask,
