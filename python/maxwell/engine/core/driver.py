@@ -131,7 +131,7 @@ class Driver(Subsystem, ABC):
 
         Args:
             entry: the process, which has already been funded.
-            cpus: the CPUs of its cells; empty if they are not pinned.
+            cpus: the CPUs on which a command may run; empty for all that this process may use.
             ready: call once, now or from `poll`, with the driver's fields of the `spawn` message.
         """
 
