@@ -131,7 +131,7 @@ def _walk(directory: str) -> Iterator[str]:
         # A directory without subdirectories has exactly two links.
         if os.stat(directory).st_nlink == _LEAF_LINK_COUNT:
             return
-        for entry in os.scandir(directory):
+        for entry in list(os.scandir(directory)):
             if entry.is_dir(follow_symlinks=False):
                 yield from _walk(entry.path)
 

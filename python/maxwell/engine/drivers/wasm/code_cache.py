@@ -11,13 +11,15 @@ from __future__ import annotations
 import hashlib
 import os
 from contextlib import suppress
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.engine.core.prepared_workload import ModuleInfo
 from maxwell.measurement_cache import machine_id, write_atomic
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 CACHE_SUBDIR: Final = "ready"
 CODE_BYTES_MAX: Final = 64 << 20
@@ -69,13 +71,16 @@ class CodeCache:
             write_atomic(self._path(digest), data)
 
     def _evict(self, needed: int) -> None:
-        files = [(entry.stat(), entry.path) for entry in os.scandir(self._directory)]
+        files: list[tuple[os.stat_result, Path]] = []
+        for path in self._directory.iterdir():
+            with suppress(FileNotFoundError):  # Another process has renamed or evicted it.
+                files.append((path.stat(), path))
         files.sort(key=lambda file: file[0].st_mtime_ns)
         used = sum(stat.st_size for stat, _ in files)
         for stat, path in files:
             if used + needed <= CACHE_BYTES_MAX:
                 return
-            Path(path).unlink(missing_ok=True)
+            path.unlink(missing_ok=True)
             used -= stat.st_size
 
     def _path(self, digest: str) -> Path:
