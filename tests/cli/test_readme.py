@@ -66,14 +66,14 @@ def test_documented_fleet_files_load(checkout: Path) -> None:
 
 
 def test_first_command_output_matches_readme(checkout: Path) -> None:
-    """The output matches the README except for host-dependent timings."""
+    """The output matches the README except for measured figures."""
     text = README.read_text(encoding="utf-8")
     shown = text.partition("```console\n")[2].partition("```")[0].splitlines()[1:]
     result = run_here(shlex.split(commands(README)[0]), checkout)
     assert result.returncode == 120
     printed = [*result.stderr.splitlines(), *result.stdout.splitlines()]
     reason = next(line for line in shown if "stopped" in line)
-    assert mask_timings(reason) in map(mask_timings, printed)
+    assert mask_measurements(reason) in map(mask_measurements, printed)
     assert "thinking …" in shown
     assert "thinking …" in printed
 
@@ -92,8 +92,9 @@ def test_readme_table_commands_run(checkout: Path, command: str) -> None:
     assert result.returncode == (120 if "spin.wasm" in command else 0), result.stderr
 
 
-def mask_timings(line: str) -> str:
-    return re.sub(r"after [\d.]+ m?s", "after …", line)
+def mask_measurements(line: str) -> str:
+    """Masks the energy too, because rent accrues until a busy machine has stopped the command."""
+    return re.sub(r"after .+?: used [\d.]+ J", "after …: used …", line)
 
 
 def test_a_checkout_keeps_its_cache_where_make_puts_it(tmp_path: Path) -> None:
