@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "ee5c02920daa0918",
+    2: "08d65bcf78b1eddb",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

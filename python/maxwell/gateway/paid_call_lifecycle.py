@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -91,7 +92,11 @@ class Call:
             model=parsed.model,
             energy_source=terms.energy_source,
             cost_source=terms.cost_source,
+            operation=route.api.operation,
+            started_unix_ns=time.time_ns(),
         )
+        """What is known before the call is settled. The settled record adds the usage."""
+        self._started_ns = time.monotonic_ns()
 
     async def run(self, purse: int) -> web.StreamResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
@@ -135,6 +140,7 @@ class Call:
             async with await self._upstream.send(
                 self._request, self._path, data, is_extra=self._is_probe
             ) as reply:
+                self._record = replace(self._record, status=reply.status)
                 if reply.status == 200:
                     self._body.accept()
                     if reply.content_type in {_SSE, _NDJSON}:
@@ -240,7 +246,9 @@ class Call:
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
             with suppress(ValueError):
-                record = price_usage(self._upstream, self._parsed, usage, self._reserver.at)
+                record = price_usage(
+                    self._upstream, self._parsed, usage, self._reserver.at, self._record
+                )
                 truncated = usage.hit_limit and self._body.is_lowered
                 # A probe of a model without a price must not appear to be free.
                 if record.cost_source or not self._is_probe:
@@ -262,7 +270,8 @@ class Call:
 
     def _settle(self, record: CallRecord) -> None:
         self._is_settled = True
-        self._budget_client.settle(self._reserved.number, record)
+        duration_ns = time.monotonic_ns() - self._started_ns
+        self._budget_client.settle(self._reserved.number, replace(record, duration_ns=duration_ns))
 
 
 class ClientStream:

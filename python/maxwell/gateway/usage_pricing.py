@@ -6,9 +6,10 @@ from decimal import Decimal
 from math import ceil
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.records.energy_cost_pair import Amount
-from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import Usage
     from maxwell.gateway.upstream import Upstream
+    from maxwell.records.model_bill import CallRecord
 
 
 def cache_response_metadata(
@@ -39,9 +41,9 @@ def cache_response_metadata(
 
 
 def price_usage(
-    upstream: Upstream, request: ModelRequest, usage: Usage, at: datetime
+    upstream: Upstream, request: ModelRequest, usage: Usage, at: datetime, call: CallRecord
 ) -> CallRecord:
-    """Returns the billing record of a model call. Only the total cost is rounded up.
+    """Returns `call` with its usage and cost. Only the total cost is rounded up.
 
     Raises:
         ValueError: the counts contradict each other, or a fallback model has no price.
@@ -66,8 +68,8 @@ def price_usage(
         cost, cost_source = round(Decimal(usage.cost_usd) * 1_000_000, 6), "reported by provider"
     elif terms.prices is None and upstream.terms(request.model).prices is not None:
         raise ValueError(f"no price for {model}")
-    return CallRecord(
-        provider=upstream.name,
+    return replace(
+        call,
         model=model,
         used=Amount(energy_uj, ceil(cost)),
         input_tokens=usage.total("input_tokens"),

@@ -28,6 +28,18 @@ def is_local_server(energy_source: str) -> bool:
     return energy_source.startswith(f"{LOCAL_SERVER_SOURCE} at ")
 
 
+class Loop(msgspec.Struct, frozen=True, kw_only=True):
+    """Consecutive steps of a conversation that added almost no information."""
+
+    tools: tuple[str, ...]
+    """The tools that the steps called; empty if the model repeats only text."""
+    steps: int
+    cost: Amount
+    """What the model calls of those steps have cost."""
+    is_runaway: bool
+    """Whether the loop spends fast enough to be paused or stopped. Slow polling does not."""
+
+
 class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The usage and outcome of one model API call, as reported by the gateway."""
 
@@ -53,6 +65,26 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Why the gateway rejected the call, when the cause was not a lack of funds."""
     truncated: bool = False
     """Whether the response hit an output token limit that the gateway set or lowered."""
+    estimated: bool = False
+    """Whether the client cancelled the call, so that its output tokens are an estimate."""
+    operation: str = ""
+    """The kind of call, such as `chat` or `embeddings`."""
+    status: int = 0
+    """The HTTP status of the provider's response; 0 if there was none."""
+    started_unix_ns: int = 0
+    """When the gateway had received the request."""
+    delay_ns: int = 0
+    """How long the call waited for funds; 0 if it did not have to."""
+    duration_ns: int = 0
+    """The time from `started_unix_ns` to the end of the response."""
+    tools: tuple[str, ...] = ()
+    """The names of the tools that the response called."""
+    conversation: int = 0
+    """The conversation's number within the job; 0 if the call is not part of one."""
+    novelty_bits: int | None = None
+    """The information that the request's latest step added to its conversation."""
+    loop: Loop | None = None
+    """The loop that the request continues."""
 
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
@@ -94,6 +126,10 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         energy_source: the source of the energy estimate; empty if there is none.
         cost_source: the source of the price; empty if there is none.
         truncated: number of responses that hit an output token limit set by the gateway.
+        delayed: number of calls that waited for funds.
+        delay_ns: the total time that they waited.
+        estimated: number of cancelled calls, whose output tokens are an estimate.
+        estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
         unconfirmed_microusd: the part of `cost_microusd` assumed for calls with unknown usage.
         overrun_uj: the part of `energy_uj` that exceeded a limit.
@@ -121,6 +157,10 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     overrun_uj: int = 0
     overrun_microusd: int = 0
     refusal: str = ""
+    delayed: int = 0
+    delay_ns: int = 0
+    estimated: int = 0
+    estimated_microusd: int = 0
 
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
@@ -175,6 +215,10 @@ class Bill:
                 overrun_uj=overrun.energy_uj,
                 overrun_microusd=overrun.cost_microusd,
                 refusal=call.reason,
+                delayed=call.delay_ns > 0,
+                delay_ns=call.delay_ns,
+                estimated=call.estimated,
+                estimated_microusd=cost.cost_microusd if call.estimated else 0,
             )
         )
 

@@ -95,11 +95,13 @@ class ApiAdapter(ABC):
     """Base class for adapters that bound and extract the token usage of a billed endpoint.
 
     Attributes:
+        operation: the kind of call, as OpenTelemetry's `gen_ai.operation.name`.
         has_limit: whether requests accept an output token limit.
         history_key: the body key of the message list that grows from turn to turn.
         counts_references: whether the result of `count_request` includes stored input.
     """
 
+    operation: ClassVar[str] = "chat"
     has_limit: ClassVar[bool] = False
     history_key: ClassVar[str] = ""
     counts_references: ClassVar[bool] = True

@@ -30,6 +30,7 @@ _EMBEDDED_FILE_TOKENS: Final = 8_192
 class Generate(ApiAdapter):
     """Adapter for Gemini's `generateContent` and `streamGenerateContent`."""
 
+    operation = "generate_content"
     has_limit = True
     history_key = "contents"
 
@@ -83,6 +84,8 @@ class Generate(ApiAdapter):
 
 class Embed(ApiAdapter):
     """Adapter for Gemini's `embedContent` and `batchEmbedContents`."""
+
+    operation = "embeddings"
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes an upper bound on the total input tokens of an embedding request."""

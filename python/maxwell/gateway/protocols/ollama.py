@@ -44,6 +44,8 @@ class Generate(ApiAdapter):
 class Embed(ApiAdapter):
     """Adapter for Ollama's `/api/embed` and legacy `/api/embeddings` (which reports no usage)."""
 
+    operation = "embeddings"
+
     def inspect(self, request: ModelRequest) -> None:
         """Marks the request as a batch, so the context window does not cap its total input."""
         request.is_batch = True

@@ -196,6 +196,8 @@ class Compaction(Responses):
 class Embeddings(ApiAdapter):
     """Adapter for OpenAI's `POST /embeddings`."""
 
+    operation = "embeddings"
+
     def inspect(self, request: ModelRequest) -> None:
         """Computes an upper bound on input tokens. Arrays of token IDs are counted exactly."""
         if request.body.get("stream"):

@@ -271,6 +271,7 @@ class ModelCalls(PurseOwner):
     def _write_event(self, step: CallStep) -> None:
         fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
         del fields["used"]
+        fields["loop"] = msgspec.to_builtins(step.call.loop)
         if step.overrun != NOTHING:
             fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)
         if self._is_granted:
