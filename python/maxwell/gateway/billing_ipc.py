@@ -17,6 +17,8 @@ LINE_BYTES_MAX: Final = 4 << 20
 """Size limit of a message from the gateway."""
 NO_JOB: Final = 0
 """The job number of messages that concern the whole process."""
+FALLBACK_NAME: Final = "*"
+"""The tariff entry that prices every model that has no other price."""
 
 
 class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -122,6 +124,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     tariff_file: str
     """Tariff file path, for error messages."""
     read_timeout_s: float
+    cancelling: frozenset[str] = frozenset()
+    """The providers that stop billing a stream when its connection closes."""
     transformers: tuple[ServedTransformer, ...] = ()
     core_power_mw: int = 0
     """The power that converts the CPU time of `transformers` to energy."""
@@ -142,6 +146,8 @@ class Granted(msgspec.Struct, tag="granted"):
     purse: int = 0
     reason: str = ""
     """Error message to return to the client if the reservation was denied."""
+    delay_ns: int = 0
+    """How long the request waited for other calls to release funds."""
 
 
 # Messages from the gateway.
@@ -162,6 +168,8 @@ class Reserve(msgspec.Struct, tag="reserve"):
     call: CallRecord
     """Provisional record, billed if the gateway exits before settling."""
     mode: ReserveMode = "final"
+    enough: Amount | None = None
+    """If the call may share the funds with concurrent calls, the smallest share worth taking."""
 
 
 class Extend(msgspec.Struct, tag="extend"):

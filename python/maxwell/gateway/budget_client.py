@@ -39,13 +39,19 @@ class BudgetClient:
         self._refusing = asyncio.Lock()
 
     async def reserve(
-        self, purse: int, most: Amount, least: Amount, call: CallRecord, mode: ReserveMode
+        self,
+        purse: int,
+        most: Amount,
+        least: Amount,
+        call: CallRecord,
+        mode: ReserveMode,
+        enough: Amount | None = None,
     ) -> Granted:
         """Requests a reservation, possibly waiting for other calls to release funds."""
         request_id = next(self._request_ids)
         self._unanswered.add(request_id)
         granted = await self._request(
-            Reserve(request_id, purse, most, least, call, mode), request_id
+            Reserve(request_id, purse, most, least, call, mode, enough), request_id
         )
         self._unanswered.remove(request_id)
         return granted

@@ -20,6 +20,8 @@ GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 """Environment variable that holds the gateway's URL."""
 SKIP_VARIABLE: Final = "MAXWELL_GATEWAY_SKIP"
 """Comma-separated providers whose variables are left unchanged."""
+CANCEL_VARIABLE: Final = "MAXWELL_GATEWAY_CANCEL"
+"""Comma-separated providers whose custom URL stops billing a stream that is cancelled."""
 KEY_PREFIX: Final = "sk-maxwell-"
 _JOB_DIGITS: Final = 16
 _SDK_SETTING: Final = re.compile(
@@ -101,7 +103,7 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
         if _needs_real_key(spec, source) and any(environ.get(name) != keys[name] for name in keys):
             variable, suffix = next(iter(spec.addresses.items()))
             result[variable] = spec.address + suffix
-    for switch in (SKIP_VARIABLE, *_VERTEX_SWITCHES):
+    for switch in (SKIP_VARIABLE, CANCEL_VARIABLE, *_VERTEX_SWITCHES):
         result.pop(switch, None)
         visible.pop(switch, None)
     return result | {name: value for name, value in source.items() if name not in visible}

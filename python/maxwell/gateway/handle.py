@@ -14,6 +14,7 @@ import shutil
 import socket
 import tempfile
 import time
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -22,6 +23,7 @@ from msgspec.structs import astuple
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.billing_ipc import (
+    FALLBACK_NAME,
     NO_JOB,
     Account,
     Close,
@@ -35,13 +37,16 @@ from maxwell.gateway.billing_ipc import (
     Settle,
     Setup,
     Split,
+    TariffEntry,
     ToGateway,
     ToOwner,
     write,
 )
 from maxwell.gateway.budget_hooks import PurseOwner
+from maxwell.gateway.concurrent_shares import Concurrency, scaled_down
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.providers import OPENAI
+from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
@@ -115,6 +120,9 @@ class Gateway:
         self._close_by: float | None = None
         self._held: dict[int, _InFlightCall] = {}
         self._waiting: dict[int, Reserve] = {}
+        self._waiting_since_ns: dict[int, int] = {}
+        self._concurrency: dict[int, Concurrency] = {}
+        """By the ID of the budget."""
         self._uncommitted: dict[int, Granted] = {}
         """Reservation replies that are delayed until the reservations are durably stored."""
         self._bill = Bill()
@@ -135,6 +143,7 @@ class Gateway:
         model_servers: Sequence[str] = (),
         core_power_mw: int = 0,
         transformers: Sequence[ServedTransformer] = (),
+        fallback_price_microusd: tuple[int, int] | None = None,
     ) -> dict[str, str]:
         """Binds the listeners and returns the variables that point SDKs at them.
 
@@ -145,6 +154,8 @@ class Gateway:
             model_servers: addresses of the local servers whose CPU time calls pay for.
             core_power_mw: the power that converts CPU time to energy.
             transformers: registered models to serve at the OpenAI base URL.
+            fallback_price_microusd: the price of a million input and output tokens of models that
+                have no other.
 
         Raises:
             ConfigError: MX1050 for an invalid variable, MX1001 to MX1008 for the tariff file,
@@ -154,6 +165,10 @@ class Gateway:
         user_tariff = read_tariff_file(
             path, wanted=self._tariff is not None, warn=self.warnings.append
         )
+        if (price := fallback_price_microusd) is not None:
+            user_tariff[FALLBACK_NAME] = TariffEntry(
+                input_microusd=price[0], output_microusd=price[1], source="fallback price"
+            )
         granted = self._purses[0]
         known = providers(environ)
         if model_servers:
@@ -188,6 +203,7 @@ class Gateway:
             own=user_tariff,
             tariff_file=str(path),
             read_timeout_s=self._read_timeout_s,
+            cancelling=cancelling_providers(environ, known),
             transformers=tuple(transformers),
             core_power_mw=core_power_mw,
         )
@@ -284,6 +300,7 @@ class Gateway:
     def _drop_waiting(self) -> None:
         """Cancels, free of charge, the calls that were never sent to a provider."""
         self._waiting.clear()
+        self._waiting_since_ns.clear()
         while self._uncommitted:
             number, _ = self._uncommitted.popitem()
             if held := self._held.get(number):  # An extension's call has already been sent.
@@ -326,6 +343,7 @@ class Gateway:
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
                 del self._sub_budget_keys[number]
+                self._concurrency.pop(number, None)
             case _:
                 raise AssertionError(f"BUG: unexpected message {message!r}")
 
@@ -372,32 +390,56 @@ class Gateway:
         if not self._release_committed():
             return
         blocked: set[int] = set()
+        demand = self._count_calls()
         for request in list(self._waiting.values()):
             purse = self._purses.get(request.purse)
             # Small requests do not overtake a waiting one, which could otherwise starve.
             must_wait, funds = request.purse in blocked, None
             if purse is not None and not must_wait:
-                funds = purse.reserve(request.most)
-                # Lower the output limit only if no other call may release funds.
+                amount = request.most
+                if request.enough is not None and demand[request.purse] > 1:
+                    amount = self._share(request, purse)
+                funds = None if amount is None else purse.reserve(amount)
+                # Lower the output limit further only if no other call may release funds.
                 must_wait = funds is None and self._will_fit(purse, request)
                 if funds is None and not must_wait:
                     funds = purse.reserve(_scaled_down(request, purse), least=request.least)
             if must_wait and request.mode != "immediate":
                 blocked.add(request.purse)
+                self._waiting_since_ns.setdefault(request.id, time.monotonic_ns())
                 continue
             del self._waiting[request.id]
+            since_ns = self._waiting_since_ns.pop(request.id, None)
+            delay_ns = 0 if since_ns is None else time.monotonic_ns() - since_ns
             left = _available(purse)
             if purse is not None and funds is not None:
                 self._held[request.id] = _InFlightCall(request.purse, purse, funds, request.call)
                 self._record_step(
                     CallStep("reserved", request.id, request.purse, request.call, funds.amount)
                 )
-                self._uncommitted[request.id] = Granted(request.id, funds.amount, left)
+                self._concurrency[request.purse].on_reserved()
+                granted = Granted(request.id, funds.amount, left, delay_ns=delay_ns)
+                self._uncommitted[request.id] = granted
             elif request.mode != "final":
-                self._send(Granted(request.id, None, left))
+                self._send(Granted(request.id, None, left, delay_ns=delay_ns))
             else:
                 self._refuse(request.id, request.purse, request.call, request.least, left)
         self._release_committed()
+
+    def _count_calls(self) -> Counter[int]:
+        """Returns the number of calls in flight or waiting, for each budget with a waiting call."""
+        counts = Counter(request.purse for request in self._waiting.values())
+        if counts:
+            counts.update(held.number for held in self._held.values() if held.number in counts)
+        for number in counts.keys() & self._purses.keys():
+            self._concurrency.setdefault(number, Concurrency()).observe(counts[number])
+        return counts
+
+    def _share(self, request: Reserve, purse: Purse) -> Amount | None:
+        """Returns a concurrent call's share of the funds, or None if it should wait for more."""
+        held = [call.funds.amount for call in self._held.values() if call.number == request.purse]
+        concurrency = self._concurrency[request.purse]
+        return concurrency.share(request, _available(purse), sum(held, NOTHING), len(held))
 
     def _release_committed(self) -> bool:
         """Sends the replies for persisted reservations; returns whether all have been sent."""
@@ -464,18 +506,11 @@ def _worth_waiting_for(elsewhere: Amount, request: Reserve, purse: Purse) -> Amo
 
 def _scaled_down(request: Reserve, purse: Purse) -> Amount:
     """Scales a reservation's energy and dollars by the same factor to fit available funds."""
-    minimum, spans = astuple(request.least), astuple(request.most - request.least)
     energy_uj, cost_microusd = _available(purse)
     # Leave 1 % of the energy so that the program can process the response.
-    available_funds = energy_uj and energy_uj * 99 // 100, cost_microusd
-    numerator, denominator = 1, 1
-    for available, floor, span in zip(available_funds, minimum, spans, strict=True):
-        if available is not None and span and (available - floor) * denominator < numerator * span:
-            numerator, denominator = max(0, available - floor), span
-    # The extra units make up for rounding in both bounds.
-    return request.least + Amount(
-        *(min(span, span * numerator // denominator + 2) for span in spans)
-    )
+    funds = energy_uj and energy_uj * 99 // 100, cost_microusd
+    # The slack makes up for rounding in both bounds.
+    return scaled_down(request.most, request.least, funds, slack=2)
 
 
 def _available(purse: Purse | None) -> tuple[int | None, int | None]:

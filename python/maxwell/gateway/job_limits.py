@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 from contextvars import ContextVar
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from aiohttp import web
 
 REQUEST_BYTES_MAX: Final = 256 << 20
 """A job that has this much buffered cannot send more."""
@@ -28,11 +31,13 @@ class BufferPool:
 class JobLimits:
     """One job's share of the gateway process."""
 
-    __slots__ = ("_starting", "buffered_bytes", "offloading", "pool")
+    __slots__ = ("_starting", "buffered_bytes", "offloading", "pool", "requests")
 
     def __init__(self, pool: BufferPool) -> None:
         self.pool = pool
         self.buffered_bytes = 0
+        self.requests: dict[asyncio.Task[object], web.BaseRequest] = {}
+        """The requests in progress."""
         self.offloading = asyncio.Lock()
         self._starting = asyncio.Lock()
 
@@ -65,6 +70,17 @@ _current: Final[ContextVar[_RequestBuffers]] = ContextVar("request_buffers")
 def current_job() -> JobLimits:
     """Returns the limits of the current request's job."""
     return _current.get().job
+
+
+def is_disconnected(request: web.BaseRequest) -> bool:
+    """Returns whether the client has closed its connection."""
+    return request.transport is None or request.transport.is_closing()
+
+
+def has_concurrent_request(request: web.BaseRequest) -> bool:
+    """Returns whether a client of the current job is waiting for another response as well."""
+    others = (other for other in current_job().requests.values() if other is not request)
+    return not all(map(is_disconnected, others))
 
 
 def hold_bytes(count: int, *, is_request: bool = False) -> bool:

@@ -66,7 +66,7 @@ class JobServer:
         self._pool = UpstreamPool(setup, tls)
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
-        self._tasks: dict[asyncio.Task[object], None] = {}
+        self._tasks = self._limits.requests
         self.key_prefix = job_prefix(setup.key)
         self.connections = ConnectionGroup(descriptors)
 
@@ -80,7 +80,7 @@ class JobServer:
         assert task is not None
         if not (self._setup.is_confined or route.api or route.is_free):
             route = find_route(request.method, request.path, is_confined=False)
-        self._tasks[task] = None
+        self._tasks[task] = request
         self._pool.on_busy()
         try:
             # A call outlives its connection if the client disconnects.
@@ -196,6 +196,7 @@ class JobServer:
             )
         if name not in self._upstreams:
             self._upstreams[name] = Upstream(name, provider, self._pool, self._tariff)
+            self._upstreams[name].stops_billing = name in self._setup.cancelling
         return self._upstreams[name]
 
     def _registered_model(self, route: Route, name: str) -> str | None:

@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from maxwell.gateway.billing_ipc import TariffEntry
+from maxwell.gateway.billing_ipc import FALLBACK_NAME, TariffEntry
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_servers.selection import loopback_address
 from maxwell.gateway.prices import Prices, prices_from_tariff
@@ -126,6 +126,8 @@ class Tariff:
                 f"If it runs on this machine, use --model-server {server} (model_servers in a "
                 "fleet file). Otherwise add"
             )
+        if no_cost:
+            hint += "; --fallback-price sets a price for all unlisted models"
         raise Refusal(
             "request",
             f'no {missing} is known for "{shown}", so the limit cannot be enforced. '
@@ -158,6 +160,9 @@ class Tariff:
         for name in reversed([*names, model, listed_as]):
             for entry in reversed(self._matches(name)):
                 terms = self._apply(name, entry, terms)
+        fallback = self._entries.get(FALLBACK_NAME)
+        if terms.prices is None and fallback is not None and fallback.input_microusd is not None:
+            terms = terms._replace(prices=prices_from_tariff(model.lower(), fallback, {}))
         return terms
 
     def _matches(self, name: str) -> list[TariffEntry]:

@@ -10,19 +10,21 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 import msgspec
 from aiohttp import web
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import client_headers, read_response, relayed_response
-from maxwell.gateway.job_limits import hold_bytes, release_bytes
+from maxwell.gateway.job_limits import hold_bytes, is_disconnected, release_bytes
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.reservation import Reserved, Reserver
+from maxwell.gateway.stream_cancellation import OutputEstimate
 from maxwell.gateway.stream_parser import EventSplitter, TooLong, UsageTracker
 from maxwell.gateway.token_count_cache import ENTRIES_MAX
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
+from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
@@ -38,6 +40,7 @@ DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
 CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 """Client write timeout, so that a stalled client cannot hold a reservation forever."""
+_DISCONNECT_POLL_S: Final = 0.2
 _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
 _PASSES_MAX: Final = 100
@@ -78,6 +81,8 @@ class Call:
         self._upstream = upstream
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
+        self._output: OutputEstimate | None = None
+        """Set if the provider stops billing a stream that is cancelled."""
         self._is_settled = False
         self._is_sent = True
         """False while no provider can be working on the request."""
@@ -105,6 +110,7 @@ class Call:
             Refusal: funds are insufficient, or the provider is unreachable or times out.
         """
         self._reserved = await self._reserver.reserve(self._budget_client, purse, self._record)
+        self._record = replace(self._record, delay_ns=self._reserver.delay_ns)
         self._body = OutgoingBody(self._api, self._parsed, self._upstream, self._reserved)
         address = self._upstream.address
         try:
@@ -137,6 +143,7 @@ class Call:
             self._is_sent = False
             data = await self._body.encode()
             self._is_sent = True
+            self._output = OutputEstimate() if self._upstream.stops_billing else None
             async with await self._upstream.send(
                 self._request, self._path, data, is_extra=self._is_probe
             ) as reply:
@@ -194,6 +201,9 @@ class Call:
         events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
         client = self._client = ClientStream(self._request, response)
+        canceller = None
+        if self._output is not None:
+            canceller = asyncio.create_task(self._cancel_when_abandoned(reply, watch))
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
@@ -206,11 +216,69 @@ class Call:
             else:
                 await client.write(await self._process_event(events.rest(), watch))
         except (aiohttp.ClientError, TimeoutError, TooLong, Refusal):
+            was_abandoned = is_disconnected(self._request)
             client.abort()
+            if was_abandoned:
+                await self._settle_cancelled(watch.state, may_count=True)
+        except asyncio.CancelledError:
+            await self._settle_cancelled(watch.state, may_count=False)  # The job has ended.
+            raise
         finally:
+            if canceller is not None:
+                canceller.cancel()
             self._settle_reported(watch.state, reply.content.total_bytes)
         await client.close()
         return response
+
+    async def _cancel_when_abandoned(
+        self, reply: aiohttp.ClientResponse, watch: UsageTracker
+    ) -> None:
+        """Closes the provider's stream after the client's, unless only its usage remains."""
+        while not watch.state.finished:
+            if is_disconnected(self._request):
+                reply.close()
+                return
+            await asyncio.sleep(_DISCONNECT_POLL_S)
+
+    async def _settle_cancelled(self, state: StreamState, *, may_count: bool) -> None:
+        """Charges an estimate for a stream that was closed early, if the provider stops billing.
+
+        `may_count` allows a request to the provider's token-count endpoint.
+        """
+        if self._output is None or self._is_settled or state.finished or state.failed:
+            return
+        bound = self._reserved.bound
+        tokens = min(self._output.tokens(), self._body.limit or bound.longest)
+        most = bound.amount(tokens)
+        record = self._price_reported_input(state, tokens * self._parsed.choices)
+        if record is None:
+            try:
+                if may_count:
+                    with suppress(Refusal):
+                        bound = await self._reserver.tightest_bound()
+            finally:
+                self._settle_estimate(
+                    replace(self._record, output_tokens=tokens, used=bound.amount(tokens)), most
+                )
+        else:
+            self._settle_estimate(record, most)
+
+    def _price_reported_input(self, state: StreamState, output_tokens: int) -> CallRecord | None:
+        """Prices a stream that has reported its input, which includes the cached part."""
+        usage = self._api.read_usage(self._parsed, state.response)
+        if usage is None or len(usage.passes) != 1 or self._parsed.attempts:
+            return None
+        usage.passes[0][1]["output_tokens"] = max(output_tokens, usage.total("output_tokens"))
+        usage.cost_usd = None
+        try:
+            return price_usage(self._upstream, self._parsed, usage, self._reserver.at, self._record)
+        except ValueError:
+            return None
+
+    def _settle_estimate(self, record: CallRecord, most: Amount) -> None:
+        self._upstream.history.forget(self._parsed.conversation)
+        used = Amount(*map(min, astuple(record.used), astuple(most)))
+        self._settle(replace(record, used=used, estimated=True))
 
     async def _process_chunk(
         self, chunk: bytes, events: EventSplitter, watch: UsageTracker
@@ -231,6 +299,8 @@ class Call:
         return b"".join(forwarded)
 
     async def _process_event(self, event: bytes, watch: UsageTracker) -> bytes:
+        if self._output is not None:
+            self._output.add(event)
         if not is_large(event):
             return watch.process_event(event)
         forwarded, watch.state = await offload(
@@ -249,6 +319,9 @@ class Call:
                 record = price_usage(
                     self._upstream, self._parsed, usage, self._reserver.at, self._record
                 )
+                facts = self._upstream.facts(self._parsed.model)
+                longest = record.output_tokens // self._parsed.choices
+                facts.longest_output = max(facts.longest_output, longest)
                 truncated = usage.hit_limit and self._body.is_lowered
                 # A probe of a model without a price must not appear to be free.
                 if record.cost_source or not self._is_probe:
@@ -321,8 +394,3 @@ class ClientStream:
                 await step
         except (ConnectionError, aiohttp.ClientError, TimeoutError):
             self.abort()
-
-
-def is_disconnected(request: web.BaseRequest) -> bool:
-    """Returns whether the client has closed its connection."""
-    return request.transport is None or request.transport.is_closing()

@@ -11,6 +11,7 @@ import msgspec
 
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.job_limits import has_concurrent_request
 from maxwell.gateway.json_values import as_list
 from maxwell.gateway.large_requests import with_body
 from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
@@ -35,6 +36,8 @@ _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo
 _INPUT_SHARE_DIVISOR: Final = 5
 """If the input estimate exceeds a fifth of the funds, count its tokens before limiting output."""
 _COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
+_SHARE_TOKENS_MIN: Final = 1_024
+"""A concurrent call waits for this much output, or for 1.5 times the longest response so far."""
 _MARGIN_TOKENS: Final = 64
 _MARGIN_PERCENT: Final = 2
 """Safety margin on token counts, which providers describe as estimates."""
@@ -69,6 +72,7 @@ class Reserver:
 
     Attributes:
         at: the time used to look up prices, for both the reservation and the bill.
+        delay_ns: how long the call has waited for funds.
     """
 
     def __init__(
@@ -93,6 +97,7 @@ class Reserver:
         self._digests: list[tuple[str, int]] = []
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
+        self.delay_ns = 0
 
     @property
     def digest(self) -> str:
@@ -113,7 +118,10 @@ class Reserver:
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
             most = bound.amount(bound.longest)
-            granted = await budget_client.reserve(purse, most, bound.amount(shortest), record, mode)
+            granted = await budget_client.reserve(
+                purse, most, bound.amount(shortest), record, mode, self._enough(bound, shortest)
+            )
+            self.delay_ns += granted.delay_ns
             if granted.amount is None:
                 reason = granted.reason
                 continue
@@ -128,6 +136,25 @@ class Reserver:
             return Reserved(granted.id, bound, limit)
         raise Refusal("purse", reason)
 
+    async def tightest_bound(self) -> CostBound:
+        """Returns the cost bound after counting the input, if that is possible."""
+        if self._input_tokens > _COUNT_FROM_TOKENS:
+            await self._tighten_input()
+        return self._bound(self._account_default())
+
+    def _enough(self, bound: CostBound, shortest: int) -> Amount | None:
+        """Returns the smallest share of the funds to accept, or None if the call takes no share."""
+        is_open_ended = self._parsed.output_tokens is None and self._api.has_limit
+        if not (is_open_ended and has_concurrent_request(self._request)):
+            return None
+        expected = self._upstream.facts(self._parsed.model).longest_output * 3 // 2
+        tokens = max(shortest, expected, self._parsed.thinking_tokens + _SHARE_TOKENS_MIN)
+        return bound.amount(min(tokens, bound.longest))
+
+    async def _tighten_input(self) -> None:
+        tighter = await self._count_input() or await self._recall_input()
+        self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
+
     async def _offers(self) -> AsyncIterator[_Offer]:
         """Yields successively tighter cost bounds to try to reserve.
 
@@ -140,8 +167,7 @@ class Reserver:
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
             ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
             yield offer._replace(shortest=offer.bound.affordable(ample))
-            tighter = await self._count_input() or await self._recall_input()
-            self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
+            await self._tighten_input()
         if self._parsed.open_setting and self._account_default() is None:
             # A call that finishes in the meantime may reveal the default.
             yield self._offer("tentative")

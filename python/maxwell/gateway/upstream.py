@@ -46,6 +46,7 @@ class ModelFacts(msgspec.Struct):
         output_max: the highest output token limit that the provider accepts.
         chat_keys: the output limit parameter names that the provider accepted.
         defaults: the account's default pricing settings; empty if responses do not report one.
+        longest_output: the most output tokens of any response.
     """
 
     deployed: str = ""
@@ -53,6 +54,7 @@ class ModelFacts(msgspec.Struct):
     output_max: int | None = None
     chat_keys: tuple[str, ...] = ()
     defaults: dict[str, str] = {}
+    longest_output: int = 0
 
 
 class Upstream:
@@ -63,6 +65,7 @@ class Upstream:
         address: the base URL.
         history: sizes of earlier requests and of stored input.
         has_deployments: whether requests name deployments instead of models.
+        stops_billing: whether closing a stream stops its generation and its billing.
         reports_cost: whether `usage.cost` in a response is the charge in USD.
         core_power_mw: the power of a busy core if the provider is a metered model server.
     """
@@ -79,6 +82,7 @@ class Upstream:
         self.name = name
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
+        self.stops_billing = False
         self.history = TokenHistory()
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
         self.reports_cost = name == OPENROUTER or self._host == "openrouter.ai"

@@ -21,7 +21,7 @@ from maxwell.records.model_bill import (
     total,
 )
 from maxwell.records.overruns import overrun_of, overrun_text
-from maxwell.units import format_cost, format_count, format_energy
+from maxwell.units import format_cost, format_count, format_duration, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -126,6 +126,12 @@ def _line(bill: ModelBill) -> str:
         parts.append(
             f"{bill.reserve_charged:,} without usage data, charged the reserved amount{assumed}"
         )
+    if bill.estimated:
+        estimate = format_cost(bill.estimated_microusd)
+        parts.append(f"{bill.estimated:,} cancelled, charged an estimate ({estimate})")
+    if bill.delayed:
+        waited = format_duration(bill.delay_ns)
+        parts.append(f"{bill.delayed:,} delayed by the limit ({waited} in total)")
     if bill.truncated:
         noun = "response" if bill.truncated == 1 else "responses"
         parts.append(f"{bill.truncated:,} {noun} truncated by the limit")

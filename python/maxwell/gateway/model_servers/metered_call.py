@@ -14,9 +14,10 @@ from msgspec.structs import replace
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.job_limits import is_disconnected
 from maxwell.gateway.model_servers.cpu_share import CpuShare
 from maxwell.gateway.model_servers.processes import find_server
-from maxwell.gateway.paid_call_lifecycle import Call, is_disconnected
+from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import is_local_server
 from maxwell.util.loopback_address import parse_loopback_address

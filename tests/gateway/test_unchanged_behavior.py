@@ -1,0 +1,152 @@
+"""A limit neither serializes concurrent calls nor keeps a cancelled stream running."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from random import Random
+
+import pytest
+
+from maxwell.errors import ConfigError
+from maxwell.gateway.billing_ipc import Provider
+from maxwell.gateway.budget import Purse
+from maxwell.gateway.providers import PROVIDERS
+from maxwell.gateway.stream_cancellation import OutputEstimate, cancelling_providers
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import total
+from support.reasoning_provider import CACHED_TOKENS, serving
+
+from .conftest import GatewayHarness, ThreadGateway, wait_until
+
+CHAT = "/openai/v1/chat/completions"
+
+
+@contextmanager
+def limited(microusd, **options):
+    purse = Purse(None, microusd)
+    with (
+        serving(**options) as provider,
+        closing(GatewayHarness(ThreadGateway(purse), provider.environ)) as run,
+    ):
+        run.purse, run.client = purse, run.http()
+        yield provider, run
+    assert purse.reserved == purse.overrun == NOTHING
+    assert sum(provider.invoice) <= purse.spent.cost_microusd <= microusd
+
+
+def body(text, model="gpt-5", **more):
+    return {"model": model, "messages": [{"role": "user", "content": text}], **more}
+
+
+def call(run, tokens=100, **more):
+    return run.client.post(CHAT, json=body(str(tokens), **more)).status_code
+
+
+def cancel(run, path=CHAT, text="9000 stall", **more):
+    with run.client.stream("POST", path, json=body(text, stream=True, **more)) as response:
+        next(response.iter_bytes())
+
+
+def test_a_pool_stays_concurrent_after_its_first_round():
+    with ThreadPoolExecutor(20) as pool, limited(5_000_000) as (provider, run):
+        provider.release(holds_more=True)
+        calls = pool.map(lambda _: call(run), range(20))
+        wait_until(lambda: len(run.gateway._waiting) + provider.waiting == 20)
+        provider.release(holds_more=False)
+        assert set(calls) == {200}
+        provider.release(holds_more=True)
+        calls = pool.map(lambda _: call(run), range(20))
+        wait_until(lambda: provider.waiting == 20)
+        provider.release(holds_more=False)
+        assert set(calls) == {200}
+        (bill,) = run.close()
+    assert min(provider.maxima[20:]) > 10_000
+    assert (bill.truncated, bill.delayed > 0, bill.delay_ns > 0) == (0, True, True)
+
+
+def test_a_lone_call_gets_all_funds_after_concurrent_ones():
+    with ThreadPoolExecutor(8) as pool, limited(500_000) as (provider, run):
+        assert set(pool.map(lambda _: call(run), range(16))) == {200}
+        wait_until(lambda: run.purse.reserved == NOTHING)
+        left = run.purse.cost.free
+        assert call(run) == 200
+    assert provider.maxima[-1] * 10 > left - 2_000
+
+
+def test_shares_are_longer_than_earlier_responses():
+    with ThreadPoolExecutor(10) as pool, limited(1_500_000) as (provider, run):
+        assert call(run, 20_000) == 200
+        assert set(pool.map(lambda _: call(run), range(10))) == {200}
+    assert min(provider.maxima) >= 29_999
+
+
+def test_cancelled_stream_stops_and_is_estimated():
+    with limited(5_000_000) as (provider, run):
+        cancel(run)
+        wait_until(lambda: provider.invoice and run.purse.reserved == NOTHING)
+        assert call(run) == 200
+        (bill,) = run.close()
+    assert (bill.estimated, bill.reserve_charged, bill.failed) == (1, 0, 0)
+    assert 0 < bill.estimated_microusd < 1_280_000
+
+
+def test_cancelled_stream_keeps_its_reported_cache_discount():
+    with limited(5_000_000) as (provider, run):
+        text = "9000 stall " + "word " * CACHED_TOKENS
+        cancel(run, "/anthropic/v1/messages", text, model="claude-sonnet-4-6", max_tokens=1_000)
+        wait_until(lambda: provider.invoice and run.purse.reserved == NOTHING)
+        (bill,) = run.close()
+    assert (bill.estimated, bill.cached_tokens) == (1, CACHED_TOKENS)
+    assert bill.cost_microusd < 35_000
+
+
+def test_provider_that_keeps_billing_is_read_to_the_end():
+    with limited(500_000, keeps_billing=True) as (provider, run):
+        cancel(run)
+        wait_until(lambda: provider.invoice and run.purse.reserved == NOTHING)
+        (bill,) = run.close()
+    assert (bill.estimated, bill.output_tokens) == (0, 9_000)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_invoice_stays_within_the_limit(seed):
+    random = Random(seed)
+    plan = [
+        (random.random() < 0.3, int(10 ** random.uniform(1, 4.3)), random.choice([None, None, 800]))
+        for _ in range(40)
+    ]
+
+    def step(is_cancelled, tokens, maximum):
+        if is_cancelled:
+            cancel(run, text=f"{tokens} stall", max_completion_tokens=maximum)
+        else:
+            assert call(run, tokens, max_completion_tokens=maximum) in {200, 402}
+
+    limit = random.choice([60_000, 300_000, 1_000_000])
+    with ThreadPoolExecutor(8) as pool, limited(limit, keeps_billing=seed % 2) as (provider, run):
+        list(pool.map(step, *zip(*plan, strict=True)))
+        wait_until(lambda: len(provider.invoice) == len(provider.maxima))
+        assert total(run.close()).calls == len(provider.invoice) > 0
+
+
+def test_setting_applies_only_to_custom_urls():
+    defaults = {name: Provider(spec.address, {}, True) for name, spec in PROVIDERS.items()}
+    named = {"MAXWELL_GATEWAY_CANCEL": "groq, ollama"}
+    assert cancelling_providers(named, defaults) == {
+        "openai", "anthropic", "deepseek", "together", "xai",
+    }  # fmt: skip
+    custom = dict.fromkeys(("openai", "ollama"), Provider("http://localhost:1/v1", {}, True))
+    assert cancelling_providers(named, custom) == {"ollama"}
+    with pytest.raises(ConfigError, match="unknown provider: 'opneai'"):
+        cancelling_providers({"MAXWELL_GATEWAY_CANCEL": "opneai"}, custom)
+
+
+def test_estimate_covers_a_token_per_byte_and_grows_with_time():
+    estimate = OutputEstimate()
+    for kind in ("delta", "done"):
+        text = b'a\\"' * 100_000
+        estimate.add(
+            b'data: {"type":"response.output_text.%b","delta":"%b"}' % (kind.encode(), text)
+        )
+    assert estimate.tokens() == 300_000
+    estimate._sent_at -= 3_600
+    assert estimate.tokens() > 900_000
