@@ -69,7 +69,8 @@ def test_names_the_file_and_its_provider_variables(tmp_path, name, argv, encodin
     (tmp_path / name).write_text(text, encoding)
     (warning,) = file_warnings(tmp_path, tmp_path / "work", *argv)
     assert warning.startswith(f"{tmp_path / name} sets OPENAI_API_KEY, OPENAI_BASE_URL: ")
-    assert "--env-file" in warning
+    assert "even with --env-file" in warning
+    assert "MCP server" in warning
     assert "--confine" in warning
     assert "s3cret" not in warning
 

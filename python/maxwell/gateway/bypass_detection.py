@@ -50,6 +50,19 @@ _RETAINED_KEYS: Final = frozenset(
 )
 _NAME_LENGTH_MAX: Final = 80
 
+AWS_VARIABLES: Final = (
+    "AWS_ACCESS_KEY_ID", "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_DEFAULT_PROFILE", "AWS_PROFILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+)  # fmt: skip
+VERTEX_VARIABLES: Final = ("CLOUDSDK_AUTH_ACCESS_TOKEN", "GOOGLE_APPLICATION_CREDENTIALS")
+CLOUD_VARIABLES: Final = frozenset({
+    *AWS_VARIABLES, *VERTEX_VARIABLES, "CLAUDE_CODE_USE_BEDROCK", "CLAUDE_CODE_USE_FOUNDRY",
+    "CLAUDE_CODE_USE_VERTEX", "GOOGLE_GENAI_USE_VERTEXAI",
+})  # fmt: skip
+"""Variables that give access to a cloud's models. Programs also need them for other services."""
+UNCHECKED: Final = "was not checked for provider keys (too large, or a pipe)"
+
 ENV_FILE_NAME: Final = re.compile(r"\.env(?:rc)?(?:[-._~].*)?|.+\.env|\.flaskenv", re.DOTALL)
 COMMON_ENV_FILES: Final = (".env", ".env.local", ".env.development", ".env.production")
 """Common `.env` file names, looked up directly in case a directory is too large to list."""
@@ -155,31 +168,31 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
     retained = {name for name in keys & _RETAINED_KEYS if is_set_up({name: "set", **skipped})}
     if retained:
         warnings.append(
-            f"model calls made with {_join(retained)} are not counted or limited if the client "
-            "hard-codes its base URL; use --confine to block such calls"
+            f"model calls made with {join_names(retained)} are not counted or limited if the "
+            "client hard-codes its base URL; use --confine to block such calls"
         )
     if keys := keys - retained:
         warnings.append(
-            f"model calls made with {_join(keys)} bypass the gateway and are not counted or "
+            f"model calls made with {join_names(keys)} bypass the gateway and are not counted or "
             "limited; use --confine to block them"
         )
     remaining_bytes = _SCAN_BYTES_MAX
-    for path in islice(_env_files(cwd, argv), _FILES_MAX):
+    for path in env_files(cwd, argv):
         try:
             data = read_regular_file(path, remaining_bytes)
         except OSError:
             continue  # the command cannot read it either
         remaining_bytes -= len(data or b"")
         if data is None:
-            finding = "was not checked for provider keys (too large, or a pipe)"
-        elif names := _assigned_provider_variables(data):
-            finding = f"sets {_join(names)}"
+            finding = UNCHECKED
+        elif names := provider_variables(assigned_variables(data)):
+            finding = f"sets {join_names(names)}"
         else:
             continue
         warnings.append(
-            f"{_printable(str(path))} {finding}: a program that loads this file can bypass the "
-            "gateway; its calls are counted with --env-file unless it overrides its environment; "
-            "--confine prevents the bypass"
+            f"{printable(str(path))} {finding}: a program that loads this file can bypass the "
+            "gateway, even with --env-file if it overrides its environment or, like an MCP server, "
+            "does not inherit it; --confine prevents the bypass"
         )
     return warnings
 
@@ -195,18 +208,23 @@ def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
     keys = {n for n in environ.keys() - _RETAINED_KEYS if is_provider_key(n) and environ[n].strip()}
     if not keys:
         return []
-    return [f"provider keys are not passed to a sandbox with allowed hosts: {_join(keys)}"]
+    return [f"provider keys are not passed to a sandbox with allowed hosts: {join_names(keys)}"]
 
 
-def _assigned_provider_variables(data: bytes) -> set[str]:
+def assigned_variables(data: bytes) -> frozenset[str]:
+    """Returns the variables to which a `.env` file gives a value."""
     from maxwell.config.env_file import find_assignments
 
     lines = find_assignments(data.decode(detect_encoding(data), "replace"))
-    return provider_variables({line.name for line in lines if line.value and not line.is_comment})
+    return frozenset(line.name for line in lines if line.value and not line.is_comment)
+
+
+def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
+    """Yields a bounded number of `.env` files that a command is likely to load, each once."""
+    return islice(_env_files(cwd, argv), _FILES_MAX)
 
 
 def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
-    """Yields each `.env` file that the command is likely to load, once."""
     starts = dict.fromkeys(_start_directories(cwd, argv))
     parents = dict.fromkeys(up for at in starts for up in islice(at.parents, _DIRECTORIES_MAX))
     seen: set[tuple[int, int]] = set()
@@ -240,11 +258,13 @@ def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
                 yield Path(os.path.realpath(path if is_directory else os.path.dirname(path)))
 
 
-def _join(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
+    """Returns a sorted list of bounded length for a one-line message."""
     ordered = sorted(names)
     more = f" and {len(ordered) - _NAMES_SHOWN} more" if len(ordered) > _NAMES_SHOWN else ""
-    return ", ".join(map(_printable, ordered[:_NAMES_SHOWN])) + more
+    return ", ".join(map(printable, ordered[:_NAMES_SHOWN])) + more
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
+    """Escapes text that could disturb a terminal."""
     return text if text.isprintable() else ascii(text)

@@ -1,4 +1,4 @@
-"""Masks provider keys in the `.env` files that a confined command can read.
+"""Masks provider keys in the `.env` and agent settings files that a confined command can read.
 
 Each such file is covered by a read-only copy inside the sandbox. The real file is not modified.
 """
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.config.env_file import find_assignments
 from maxwell.errors import ConfigError
+from maxwell.gateway.agent_settings import PROJECT_FILES, SettingsFile, find_settings
 from maxwell.gateway.bypass_detection import (
     COMMON_ENV_FILES,
     ENV_FILE_NAME,
@@ -39,6 +40,8 @@ SCAN_BYTES_MAX: Final = 256 << 10
 MASKED_FILES_MAX: Final = 256
 """Limit on masked files. Each needs a mount and, at startup, two file descriptors."""
 _SKIPPED: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
+_SETTINGS: Final = {f"/{f.path}": f for f in PROJECT_FILES if not f.path.endswith(".env")}
+_SETTINGS_SUFFIXES: Final = tuple(_SETTINGS)
 _UNCHECKED: Final = b"# Hidden by maxwell --confine: too large, or not a readable text file.\n"
 _ADDRESS: Final = re.compile(r"_(?:URL|BASE|ENDPOINT|HOST)$")
 _ROLE: Final = re.compile(r"(?:_(?:API|AUTH|BASE))?_(?:KEY|TOKEN|URL|BASE|ENDPOINT|HOST)$")
@@ -65,7 +68,7 @@ class FileLayout(Protocol):
 
 
 def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
-    """Covers every visible `.env` file that sets a provider variable with a masked copy.
+    """Covers every visible `.env` or settings file that has provider settings with a masked copy.
 
     Args:
         mounts: the sandbox's file system, with all other rules already added.
@@ -81,8 +84,11 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
     found = list(islice(candidates, FILES_MAX + 1))
     if len(found) > FILES_MAX:
         raise _limit_error(mounts.cwd, f"{FILES_MAX:,} .env files")
+    settings: dict[Path, SettingsFile] = {}
     for path in found:
         real = Path(os.path.realpath(path))
+        if suffix := next(filter(str(path).endswith, _SETTINGS), None):
+            settings[real] = _SETTINGS[suffix]
         if mounts.is_visible(real):
             targets[real] = real
         elif real in explicit_paths and mounts.is_visible(path):
@@ -98,7 +104,12 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
         except OSError:
             data = None  # the command could make it readable with chmod
         remaining_bytes -= len(data or b"")
-        masked = _UNCHECKED if data is None else mask(data, gateway)
+        if data is None:
+            masked = _UNCHECKED
+        elif real in settings and real not in explicit_paths:
+            masked = mask_settings(data, settings[real], gateway)
+        else:
+            masked = mask(data, gateway)
         if masked != data or not mounts.is_visible(path):
             mounts.replace(path, masked)
         if len(mounts.files) > MASKED_FILES_MAX:
@@ -135,11 +146,35 @@ def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
             value = "" if line.is_comment else replacements[line.name]
             parts += text[position:start], value, " " if text.startswith("#", end) else ""
         position = max(position, end)
-    masked = "".join([*parts, text[position:]])
-    # A key may also be part of another value, such as a header or a URL.
+    return _mask_copies("".join([*parts, text[position:]]), secrets).encode(encoding, errors)
+
+
+def mask_settings(data: bytes, file: SettingsFile, gateway: Mapping[str, str]) -> bytes:
+    """Does the same as `mask` for an agent's settings file."""
+    encoding = detect_encoding(data)
+    errors = "surrogateescape" if encoding == "utf-8" else "replace"
+    text = data.decode(encoding, errors)
+    aliases = {_alias_key(name): value for name, value in gateway.items()}
+    secrets: dict[str, str] = {}
+    parts: list[str] = []
+    position = 0
+    for _, variable, (start, end) in find_settings(text, file):
+        if variable:
+            value = gateway.get(variable) or aliases.get(_alias_key(variable), "")
+            parts += text[position:start], value
+            position = end
+            if is_provider_key(variable) and end - start >= _SECRET_LENGTH_MIN:
+                secrets[text[start:end]] = value
+    if not parts:
+        return data
+    return _mask_copies("".join([*parts, text[position:]]), secrets).encode(encoding, errors)
+
+
+def _mask_copies(text: str, secrets: Mapping[str, str]) -> str:
+    """Masks keys that are also part of another value, such as a header or a URL."""
     for secret in sorted(secrets, key=len, reverse=True)[:_EMBEDDED_SECRETS_MAX]:
-        masked = masked.replace(secret, secrets[secret])
-    return masked.encode(encoding, errors)
+        text = text.replace(secret, secrets[secret])
+    return text
 
 
 def _replacements(
@@ -174,9 +209,10 @@ def _alias_key(name: str) -> tuple[str, bool]:
 
 
 def _find_env_files(cwd: Path) -> Iterator[Path]:
-    """Yields `.env` files in a directory, its parents and its subdirectories, nearest first."""
+    """Yields `.env` and settings files in and around a directory, nearest first."""
     for directory in (cwd, *cwd.parents):
         yield from _common_env_files(directory)
+    yield from map(Path, filter(os.path.exists, (f"{cwd}{end}" for end in _SETTINGS)))
     remaining = ENTRIES_MAX
     queue = [str(cwd)]
     for directory in islice(queue, DIRECTORIES_MAX):  # grows as subdirectories are found
@@ -186,7 +222,7 @@ def _find_env_files(cwd: Path) -> Iterator[Path]:
                 if entry.is_dir(follow_symlinks=False):
                     if entry.name not in _SKIPPED:
                         queue.append(entry.path)
-                elif ENV_FILE_NAME.fullmatch(entry.name):
+                elif ENV_FILE_NAME.fullmatch(entry.name) or entry.path.endswith(_SETTINGS_SUFFIXES):
                     yield Path(entry.path)
             if next(entries, None) is not None:
                 yield from _common_env_files(Path(directory))

@@ -28,7 +28,13 @@ def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[st
     """
     if config.confine:
         return _allowed_host_warnings(config, environ) if config.allow_hosts else []
-    return bypass_warnings(without_keys(environ), config.folder or Path(), config.command)
+    visible, cwd = without_keys(environ), config.folder or Path()
+    warnings = bypass_warnings(visible, cwd, config.command)
+    if config.spend_max_microusd is not None:
+        from maxwell.gateway.stored_credentials import stored_credential_warnings
+
+        warnings += stored_credential_warnings(visible, cwd, config.command)
+    return warnings
 
 
 def _allowed_host_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:
