@@ -59,6 +59,7 @@ class Connection(web.RequestHandler):
             loop=asyncio.get_running_loop(),
             access_log=None,  # pyright: ignore[reportArgumentType] - None disables the log
             read_bufsize=_READ_BUFFER_BYTES,
+            auto_decompress=False,  # `read_request` does it, and reports errors as providers do.
         )
         self.group = group
         self._stream: asyncio.Transport | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from io import BytesIO
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -10,6 +11,7 @@ from urllib.request import getproxies, proxy_bypass
 from aiohttp import web
 from multidict import CIMultiDict
 
+from maxwell.gateway.content_encoding import BodyDecoder
 from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import hold_bytes
@@ -86,18 +88,26 @@ def client_headers(response: ClientResponse) -> CIMultiDict[str]:
 
 
 async def read_request(request: web.BaseRequest) -> bytes:
-    """Reads the client's request body into memory.
+    """Reads the client's request body into memory, and decompresses it.
 
     Raises:
-        Refusal: the body exceeds 64 MiB, or the job has too much data buffered.
+        Refusal: the body cannot be decoded or exceeds 64 MiB, or the job has too much data
+            buffered.
     """
     body = BytesIO()
+    decoder = BodyDecoder(", ".join(request.headers.getall("Content-Encoding", ())))
     async for chunk in request.content.iter_any():
-        body.write(chunk)
-        if body.tell() > BODY_BYTES_MAX:
-            raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
-        if not hold_bytes(len(chunk), is_request=True):
-            raise Refusal("busy", "too many large requests are in progress; send fewer at a time")
+        for number, piece in enumerate(decoder.feed(chunk)):
+            body.write(piece)
+            if max(body.tell(), request.content.total_bytes) > BODY_BYTES_MAX:
+                raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
+            if not hold_bytes(len(piece), is_request=True):
+                raise Refusal(
+                    "busy", "too many large requests are in progress; send fewer at a time"
+                )
+            if number:
+                await asyncio.sleep(0)
+    decoder.finish()
     return body.getvalue()
 
 
