@@ -27,6 +27,7 @@ POWER_MW_MAX: Final = 10**12
 DURATION_NS_MAX: Final = 10**18
 BYTES_MAX: Final = 2**60
 COST_MICROUSD_MAX: Final = 10**15
+_PER_DAY: Final = re.compile(r"/ ?(?:day|d)$")
 
 _TEXT_LENGTH_MAX: Final = 64
 _QUANTITY: Final = re.compile(
@@ -172,9 +173,39 @@ def parse_cost_microusd(text: str | float, *, what: str) -> int:
     >>> parse_cost_microusd("0.50 USD", what="spend-max")
     500000
     """
+    if isinstance(text, str) and _PER_DAY.search(text.rstrip()):
+        raise ConfigError(
+            f"{what}: only an account can have a daily limit: {text[:80]!r}",
+            code="MX1005",
+            hint="omit /day, or use `maxwell account limit` on a node",
+        )
     if isinstance(text, str) and (amount := _SIGN.fullmatch(text.strip())):
         text = f"{amount[1] or amount[2]} USD"
     return _parse(text, kind="cost", what=what, value_max=COST_MICROUSD_MAX)
+
+
+def parse_daily_cost_microusd(text: object, *, what: str) -> int:
+    """Returns an amount of money per day in millionths of a dollar.
+
+    Raises:
+        ConfigError: MX1005 without `/day` or a valid unit, MX1006 when out of range.
+
+    >>> parse_daily_cost_microusd("5USD/day", what="spend-max")
+    5000000
+    """
+    amount, count = _PER_DAY.subn("", text.rstrip()) if isinstance(text, str) else ("", 0)
+    if not count or "/" in amount:
+        raise ConfigError(
+            f"{what}: expected an amount per day: {str(text)[:80]!r}",
+            code="MX1005",
+            hint='use a value such as "5USD/day"',
+        )
+    return parse_cost_microusd(amount, what=what)
+
+
+def format_daily_cost(microusd: int) -> str:
+    """Formats an amount of money per day, such as `5.00 USD/day`."""
+    return f"{format_cost(microusd, exact=True)}/day"
 
 
 def format_energy(uj: int, *, exact: bool = False) -> str:

@@ -46,6 +46,7 @@ class Allowances:
 
     Attributes:
         changed: names of the allowances modified since the last `take_changes`.
+        payers: maps each grant to the account that funded it.
     """
 
     def __init__(self) -> None:
@@ -53,6 +54,7 @@ class Allowances:
         self._by_root: dict[str, dict[str, None]] = {}
         """Maps each root grant to its own name and its sub-grants' names, in creation order."""
         self.changed: set[str] = set()
+        self.payers: dict[str, str] = {}
 
     def restore(self, rows: Mapping[str, Allowance]) -> None:
         """Replaces all allowances with those persisted by a previous boot."""
@@ -142,6 +144,10 @@ class Allowances:
             return account
         *_, root = self.ancestry(account)
         return root
+
+    def payer_of(self, account: str) -> str:
+        """Returns the account that funded a grant, or `account` if it is not a grant."""
+        return self.payers.get(self.root_account(account), account)
 
     def revoke(self, name: str) -> None:
         """Revokes an allowance, which also invalidates its descendants."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
+from maxwell.market.daily_limits import DailyLimits
 from maxwell.market.double_entry import (
     BURNED,
     COMMONS,
@@ -54,10 +55,12 @@ class Ledger:
 
     Attributes:
         grants: the limits and usage of grants and sub-grants.
+        daily_limits: the accounts' daily limits on the cost of model calls.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
         self.grants: Final = Allowances()
+        self.daily_limits: Final = DailyLimits()
         self._book = BalanceBook(journal=journal)
         self._leases: dict[ProcessId, Lease] = {}
         self._promised: dict[str, int] = {}
@@ -96,6 +99,7 @@ class Ledger:
             LedgerError: MX1300 if it is not empty or does not exist.
         """
         self._book.close(("account", name))
+        self.daily_limits.close(name)
 
     def open_sponsor(self, name: str) -> None:
         """Creates an empty escrow for a sponsor: the balance from which it pays rewards.
@@ -223,6 +227,10 @@ class Ledger:
         held = self._book.balance(("account", self.grants.root_account(name)))
         remaining = self.grants.remaining_uj(name)
         return held if remaining is None else min(held, remaining)
+
+    def has_daily_limit(self, account: str) -> bool:
+        """Returns whether an account, or the account that funded a grant, has a daily limit."""
+        return self.daily_limits.limit_microusd(self.grants.payer_of(account)) is not None
 
     def sponsor_balance(self, name: str) -> int:
         """Returns a sponsor's escrow balance.
@@ -729,7 +737,7 @@ class Ledger:
     @property
     def is_binding(self) -> bool:
         """Whether the pending changes must be durable before they are acknowledged."""
-        return self._book.needs_commit
+        return self._book.needs_commit or self.daily_limits.needs_commit
 
     def take_changes(self) -> dict[Key, int | None]:
         """Returns the balances modified since the last call; None marks a closed balance."""

@@ -59,7 +59,7 @@ class Checkpoints(UsageStore):
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
-        if is_reservation and not _is_limited(entry):
+        if is_reservation and not self._is_limited(entry):
             return
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         if entry.replicates_usage:
@@ -75,7 +75,7 @@ class Checkpoints(UsageStore):
         replica = self._replicas.get(entry.number)
         if replica is not None and replica.confirmed < replica.required:
             return False
-        return not _is_limited(entry) or self._engine.commit()
+        return not self._is_limited(entry) or self._engine.commit()
 
     def start(self, entry: ProcessEntry) -> None:
         """Sends a newly started process's usage to the cluster, if it is replicated."""
@@ -122,8 +122,8 @@ class Checkpoints(UsageStore):
         used_uj = entry.prior.plus(entry.local_uj, entry.worst_case).used_uj
         return max(0, min(max_uj, config.energy_max_uj - used_uj))
 
-
-def _is_limited(entry: ProcessEntry) -> bool:
-    """Returns whether the process's model calls count against a limit, budget or grant."""
-    is_paid = entry.calls is not None and entry.calls.energy.is_paid
-    return is_paid or entry.config.has_lifetime_limit
+    def _is_limited(self, entry: ProcessEntry) -> bool:
+        """Returns whether the process's model calls count against a limit, budget or grant."""
+        config, ledger = entry.config, self._engine.economy.ledger
+        is_paid = entry.calls is not None and entry.calls.energy.is_paid
+        return is_paid or config.has_lifetime_limit or ledger.has_daily_limit(config.account)

@@ -20,6 +20,7 @@ from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.engine.core.vm_status import Continuation
+from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
@@ -152,6 +153,7 @@ class PersistentState:
         self.boot_table: Final = store.table("life", BootRecord)
         self.balances: Final = store.table("balances", int)
         self.allowances: Final = store.table("allowances", Allowance)
+        self.daily_spend: Final = store.table("daily_spend", DailySpend)
         self.sums: Final = store.table("sums", LedgerCounters)
         self.leases: Final = store.table("leases", LeaseRow)
         self.accounts: Final = store.table("accounts", AccountRow, is_binding=True)
@@ -172,6 +174,7 @@ class PersistentState:
     def commit_boot(self, boot_record: BootRecord, ledger: Ledger) -> None:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""
         self._boot, self._ledger = boot_record, ledger
+        ledger.daily_limits.restore(self.daily_spend.load())
         self.boot_table[SINGLETON_KEY] = boot_record
         self.fence.advance(boot_record)
         self._stage_ledger()
@@ -252,12 +255,17 @@ class PersistentState:
                     self.results[result_name(reward, key)] = value
 
     def _stage_allowances(self) -> None:
-        """Stages changes to grant usage, so that they are committed together with the balances."""
+        """Stages the usage of grants and daily limits, to be committed with the balances."""
         for name, allowance in self._ledger.grants.take_changes().items():
             if allowance is None:
                 del self.allowances[name]
             else:
                 self.allowances[name] = allowance
+        for name, spend in self._ledger.daily_limits.take_changes().items():
+            if spend is None:
+                del self.daily_spend[name]
+            else:
+                self.daily_spend[name] = spend
 
     def _stage_lease(self, pid: int, balance: int | None) -> None:
         lease = self._ledger.open_lease(pid)

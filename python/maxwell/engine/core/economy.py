@@ -87,7 +87,7 @@ class Economy:
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.remote_jobs: Collection[int] = ()
-        self.payers: Final[dict[str, str]] = {}
+        self.payers: Final = self.ledger.grants.payers
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
         self._mints_income = fleet.node.power_mw is not None
         self._income_ppm = fleet.income_shares_ppm if self._mints_income else {}
@@ -343,7 +343,7 @@ class Economy:
 
     def payer_of(self, account: str) -> str:
         """Returns the account that funded a grant, or `account` if it is not a grant."""
-        return self.payers.get(self.ledger.grants.root_account(account), account)
+        return self.ledger.grants.payer_of(account)
 
     def refusals(self) -> list[Refusal]:
         """Returns the results that reward resolvers rejected since the last call."""

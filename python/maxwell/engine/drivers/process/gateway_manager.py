@@ -166,6 +166,18 @@ class GatewayManager(Subsystem):
             ):
                 yield calls
 
+    def reserved_by_account(self, entry: ProcessEntry) -> int:
+        """Returns the micro-dollars that other busy processes hold under the same daily limit."""
+        if not self.ledger.has_daily_limit(entry.config.account):
+            return 0
+        payer_of = self.ledger.grants.payer_of
+        payer = payer_of(entry.config.account)
+        return sum(
+            calls.reserved_microusd
+            for other, calls in filter(None, map(self._open.get, self.gateway_process.busy))
+            if other is not entry and payer_of(other.config.account) == payer
+        )
+
     def settle(self, entry: ProcessEntry) -> None:
         """Records a process's spending so far in the ledger."""
         self._engine.settle(entry)

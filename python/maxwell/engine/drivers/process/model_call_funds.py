@@ -104,37 +104,68 @@ class _CallFunds(ABC):
 
 
 class CallDollars(_CallFunds):
-    """Tracks the dollar cost of model calls against the job's `spend_max` and grant, if any."""
+    """Tracks the dollar cost of model calls against the job's, grant's and account's limits."""
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         super().__init__(ledger, entry)
         limit = entry.config.spend_max_microusd
         self._limit = None if limit is None else limit - total(entry.prior.models).cost_microusd
+        self._daily = ledger.daily_limits
+        self._payer = ledger.grants.payer_of(self._account)
 
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
         own = None if self._limit is None else self._limit - self.reserved - self.spent
-        return Room(own, self._ledger.grants.remaining_microusd(self._account))
+        return Room(own, self._payer_room())
+
+    def _payer_room(self, grant_released: int = 0, account_released: int = 0) -> int | None:
+        """Returns the amount left under the grant and the daily limit, after some releases."""
+        rooms = (
+            (self._ledger.grants.remaining_microusd(self._account), grant_released),
+            (self._daily.remaining_microusd(self._payer), account_released),
+        )
+        return min((room + more for room, more in rooms if room is not None), default=None)
+
+    def shared_gain(self, grant_released: int, account_released: int) -> int:
+        """Like `gain`, where more processes share the account's daily limit than the grant."""
+        now = self.rooms()
+        then = Room(now.limit, self._payer_room(grant_released, account_released))
+        return (then.usable or 0) - (now.usable or 0)
+
+    def daily_shortfall(self, needed: int) -> str:
+        """Describes the account's daily limit if it cannot cover `needed` micro-dollars."""
+        room = self._daily.remaining_microusd(self._payer)
+        is_short = room is not None and needed > max(0, room)
+        return self._daily.describe(self._payer) if is_short else ""
+
+    def take_daily_warning(self) -> str:
+        """Returns a warning for the first process that finds its account near the daily limit."""
+        return self._daily.take_warning(self._payer)
 
     def hold(self, units: int) -> None:
         """Reserves `units` micro-dollars. A grant counts them as spent until they are released."""
         if units:
             self._ledger.grants.reserve_cost(self._account, units)
+        self._daily.reserve(self._payer, units)
         self.reserved += units
 
     def release(self, units: int) -> None:
         """Frees a reservation."""
         self._ledger.grants.release_cost(self._account, units)
+        self._daily.release(self._payer, units)
         self.reserved -= units
 
     def spend(self, units: int) -> None:
         """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
+        self._daily.spend(self._payer, units)
 
     def record_overrun(self, units: int) -> None:
-        """Charges a cost that exceeds the limit to the grant, so that its usage stays accurate."""
+        """Charges a cost that exceeds the limit to the grant and the account's daily spending."""
         self._ledger.grants.release_cost(self._account, -units)
+        self._daily.reserve(self._payer, units)
+        self._daily.spend(self._payer, units)
 
 
 class CallEnergy(_CallFunds):

@@ -55,8 +55,12 @@ def _refills_credits(ledger: Ledger, entry: ProcessEntry) -> int:
 
 
 def _remaining_microusd(ledger: Ledger, entry: ProcessEntry, spent_microusd: int) -> int | None:
-    """Returns the amount left under `spend_max` and the grant, less calls in flight."""
-    limits = [ledger.grants.remaining_microusd(entry.config.account)]
+    """Returns the amount left under all dollar limits, less calls in flight."""
+    account = entry.config.account
+    limits = [
+        ledger.grants.remaining_microusd(account),
+        ledger.daily_limits.remaining_microusd(ledger.grants.payer_of(account)),
+    ]
     if (spend_max := entry.config.spend_max_microusd) is not None:
         reserved = 0 if entry.calls is None else entry.calls.reserved_microusd
         limits.append(spend_max - spent_microusd - reserved)
