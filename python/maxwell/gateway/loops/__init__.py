@@ -1,0 +1,1 @@
+"""Follows the conversations of a job, and detects those that repeat themselves."""
