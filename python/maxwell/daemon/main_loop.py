@@ -207,6 +207,8 @@ class Daemon:
                 engine.warn(text)
             if self._cluster is not None:
                 dispatcher.rewards.enable_forwarding()
+                if engine.model_calls is not None and (name := self._cluster.get("name")):
+                    engine.model_calls.tracing.node = str(name)
             dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
             engine.commit = lambda: self._commit(persistent, dispatcher, force=True)
             with _signals(self.stop):

@@ -40,6 +40,8 @@ def finish_run(
         and split.metered == split.processes + split.idle + split.system + split.unattributed
         and all(entry.calls is None or entry.calls.is_conserved for entry in entries)
     )
+    for subsystem in engine.subsystems:
+        subsystem.before_report()
     for warning in (energy.warning(split, provenance=reading.provenance), *warnings):
         if warning is not None:
             engine.warn(warning)

@@ -200,5 +200,8 @@ class Subsystem:
     def forget(self, entry: ProcessEntry) -> None:
         """Discards the subsystem's state for an exited process."""
 
+    def before_report(self) -> None:
+        """Runs at the end of `maxwell run`, while warnings can still be added to the report."""
+
     def close(self) -> None:
         """Releases the subsystem's resources."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Withdrawn
+from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
 from maxwell.gateway.environment import gateway_key, job_prefix
 from maxwell.gateway.gateway_process import GatewayProcess
@@ -62,6 +63,7 @@ class GatewayManager(Subsystem):
         self.has_budget = has_budget
         self.mode: Mode = mode
         self.gateway_process = GatewayProcess()
+        self.tracing = CallTracing(engine.warn)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""
         self._callers: dict[str, Mapping[str, str]] = {}
@@ -114,6 +116,8 @@ class GatewayManager(Subsystem):
     def poll(self) -> None:
         """Handles the gateway's messages, then retries the calls that were waiting."""
         self.gateway_process.poll()
+        if self.mode == "node":  # A run reports once, at its end.
+            self.tracing.report(self.now_ns)
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Records the credits that a worker debited from a process's balance for a model call."""
@@ -133,9 +137,13 @@ class GatewayManager(Subsystem):
             if len(self._exited_callers) > CALLERS_MAX:
                 del self._callers[self._exited_callers.popitem(last=False)[0]]
 
+    def before_report(self) -> None:
+        """Exports the remaining spans."""
+        self.tracing.finish()
+
     def close(self) -> None:
         """Settles the remaining calls and stops the gateway."""
-        with closing(self.gateway_process):
+        with closing(self.tracing), closing(self.gateway_process):
             for _, calls in self._open.values():
                 calls.close()
 

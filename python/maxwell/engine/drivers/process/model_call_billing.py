@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
+    from maxwell.engine.drivers.process.model_call_tracing import CallTracing
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.billing_ipc import ServedTransformer
     from maxwell.gateway.gateway_process import GatewayProcess
@@ -48,6 +49,7 @@ class CallContext(PurseAccess, Protocol):
     journal: Journal
     mode: Mode
     gateway_process: GatewayProcess
+    tracing: CallTracing
     has_budget: bool
     """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
 
@@ -247,6 +249,7 @@ class ModelCalls(PurseOwner):
         elif step.purse == 0 and step.step == "refused" and step.number:
             self._record_refusal(step)
         self._write_event(step)
+        self._context.tracing.record(entry, step)
         if step.step != "refused":
             self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
 
