@@ -30,6 +30,12 @@ def project(installation, tmp_path):
 
 
 @pytest.fixture
+def harness_project(installation, tmp_path):
+    """A project with the packages in requirements/harnesses.txt."""
+    return Project(installation / "harnesses", tmp_path)
+
+
+@pytest.fixture
 def provider(monkeypatch):
     # The default model of the pinned openai-agents, at the price in litellm's table.
     monkeypatch.setitem(MODELS, "gpt-5.6-luna", Model(128_000, {"default": "0.2 0.02 1.2"}))

@@ -13,6 +13,10 @@ from support.program import HANG_S, report_of
 
 PROGRAMS = Path(__file__).with_name("programs")
 NO_TELEMETRY = {
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+    "CREWAI_DISABLE_TELEMETRY": "true",
+    "CREWAI_TRACING_ENABLED": "false",
     "DO_NOT_TRACK": "1",
     "HF_HUB_OFFLINE": "1",
     "LANGSMITH_TRACING": "false",
