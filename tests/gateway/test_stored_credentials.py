@@ -124,12 +124,13 @@ def test_only_an_unconfined_command_with_a_dollar_limit_is_warned(tmp_path):
     write(tmp_path / ".claude/settings.json", CLAUDE)
     environ = {"HOME": str(tmp_path), "AWS_PROFILE": "work", "OPENAI_API_KEY": SECRET}
 
-    def text(**options):
+    def text(*, is_payer_limited=False, **options):
         config = ProcessConfig(name="a", account="a", command=("true",), folder=tmp_path, **options)
-        return "\n".join(start_warnings(config, environ))
+        return "\n".join(start_warnings(config, environ, is_payer_limited=is_payer_limited))
 
     for name in ("AWS_PROFILE", "settings.json"):
         assert name in text(spend_max_microusd=1)
+        assert name in text(is_payer_limited=True)
         assert name not in text() + text(spend_max_microusd=1, confine=True)
 
 

@@ -19,18 +19,21 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import ModelBill
 
 
-def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:
+def start_warnings(
+    config: ProcessConfig, environ: Mapping[str, str], *, is_payer_limited: bool = False
+) -> list[str]:
     """Returns the warnings that are known before a command starts.
 
     Args:
         config: the command.
         environ: its environment before the gateway changes it.
+        is_payer_limited: its grant or account has a dollar limit.
     """
     if config.confine:
         return _allowed_host_warnings(config, environ) if config.allow_hosts else []
     visible, cwd = without_keys(environ), config.folder or Path()
     warnings = bypass_warnings(visible, cwd, config.command)
-    if config.spend_max_microusd is not None:
+    if is_payer_limited or config.spend_max_microusd is not None:
         from maxwell.gateway.stored_credentials import stored_credential_warnings
 
         warnings += stored_credential_warnings(visible, cwd, config.command)
