@@ -38,6 +38,7 @@ from maxwell.engine.drivers.process.launch_setup import (
     command_environment,
     prepare_launch,
 )
+from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
@@ -163,6 +164,14 @@ class ProcessDriver(CommandDriver):
     def poll_fd(self) -> int | None:
         """Readable when a supervisor has sent a report."""
         return self._selector.fileno()
+
+    def start_warnings(self, spec: ProcessConfig) -> list[str]:
+        ledger = self._engine.economy.ledger
+        is_limited = (
+            ledger.grants.remaining_microusd(spec.account) is not None
+            or ledger.daily_limits.limit_microusd(ledger.grants.payer_of(spec.account)) is not None
+        )
+        return start_warnings(spec, self._environment(spec), is_payer_limited=is_limited)
 
     def start(
         self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
