@@ -264,6 +264,14 @@ $(FRAMEWORKS_STAMP): | check-host
 	@$(FRAMEWORKS)/venv/bin/python -m pip install --quiet --requirement requirements/frameworks.txt
 	@mkdir -p $(@D) && touch $@
 
+HARNESSES_STAMP := build/stamps/harnesses-$(call pins,requirements/harnesses.txt)
+$(HARNESSES_STAMP): | check-host
+	@rm -f build/stamps/harnesses-*
+	@echo "Installing agent harnesses into $(FRAMEWORKS)"
+	@$(HOST_PYTHON) -m venv --clear $(FRAMEWORKS)/harnesses
+	@$(FRAMEWORKS)/harnesses/bin/python -m pip install --quiet --requirement requirements/harnesses.txt
+	@mkdir -p $(@D) && touch $@
+
 $(FRAMEWORKS)/model.gguf: tests/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
 	HF_HUB_DISABLE_TELEMETRY=1 $(FRAMEWORKS)/venv/bin/python $< $@
 
@@ -275,7 +283,7 @@ $(FRAMEWORKS)/llama/bin/llama-server:
 
 PYTEST_ARGS ?=
 .PHONY: test-frameworks
-test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
+test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
 	@.ci/system-packages bwrap ip
 	PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(FRAMEWORKS)' \
 		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
