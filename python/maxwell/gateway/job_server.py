@@ -16,7 +16,9 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.http_helpers import read_request, refusal_response
 from maxwell.gateway.job_limits import JobLimits
-from maxwell.gateway.large_requests import parse_body, requested_model
+from maxwell.gateway.large_requests import parse_body, requested_model, with_body
+from maxwell.gateway.loops.conversations import Conversations
+from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
@@ -63,6 +65,7 @@ class JobServer:
         self._budget_client = budget_client
         self._sub_budgets = SubBudgets(setup, budget_client)
         self._limits = JobLimits(buffers)
+        self._conversations = Conversations()
         self._pool = UpstreamPool(setup, tls)
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
@@ -115,7 +118,9 @@ class JobServer:
 
         setup = self._setup
         openai = self._upstream(OPENAI) if OPENAI in setup.providers else None
-        return TransformerService(setup, self._budget_client, self._pool, self._tariff, openai)
+        return TransformerService(
+            setup, self._budget_client, self._pool, self._tariff, openai, self._conversations
+        )
 
     async def _dispatch(
         self, request: web.BaseRequest, route: Route, key: str
@@ -181,11 +186,13 @@ class JobServer:
                 address=upstream.address,
             )
         call_type = Call if upstream.core_power_mw is None else ModelServerCall
+        operation = route.api.operation
+        step = await with_body(parsed, lambda whole: latest_step(operation, whole.body))
         # A stored conversation must not grow between a call's reservation and its response.
         async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
-            return await call_type(request, route, parsed, upstream, self._budget_client).run(
-                account.purse
-            )
+            call = call_type(request, route, parsed, upstream, self._budget_client)
+            with self._conversations.follow(step) as conversation:
+                return await call.run(account.purse, conversation)
 
     def _upstream(self, name: str) -> Upstream:
         if (provider := self._setup.providers.get(name)) is None:

@@ -16,6 +16,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import client_headers, read_response, relayed_response
 from maxwell.gateway.job_limits import hold_bytes, is_disconnected, release_bytes
 from maxwell.gateway.json_values import as_object, as_objects, decode
+from maxwell.gateway.loops.replies import Reply
 from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.loops.conversations import Conversation
     from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
@@ -77,6 +79,8 @@ class Call:
         self._path = route.path
         self._protocol = route.protocol
         self._client: ClientStream | None = None
+        self._conversation: Conversation | None = None
+        self._reply = Reply()
         self._parsed = parsed
         self._upstream = upstream
         self._budget_client = budget_client
@@ -103,12 +107,14 @@ class Call:
         """What is known before the call is settled. The settled record adds the usage."""
         self._started_ns = time.monotonic_ns()
 
-    async def run(self, purse: int) -> web.StreamResponse:
+    async def run(self, purse: int, conversation: Conversation | None = None) -> web.StreamResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
 
         Raises:
             Refusal: funds are insufficient, or the provider is unreachable or times out.
         """
+        if conversation is not None:
+            self._conversation, self._record = conversation, conversation.annotate(self._record)
         self._reserved = await self._reserver.reserve(self._budget_client, purse, self._record)
         self._record = replace(self._record, delay_ns=self._reserver.delay_ns)
         self._body = OutgoingBody(self._api, self._parsed, self._upstream, self._reserved)
@@ -173,10 +179,12 @@ class Call:
         payload = as_object(value)
         is_failed = bool(payload.get("error"))
         state = StreamState(payload, finished=True, complete=True, failed=is_failed)
+        state.reply.read(payload)
         if not payload:
             # Without `alt=sse`, Gemini streams one JSON array.
             for event in as_objects(value):
                 self._api.read_event(state, event)
+                state.reply.read(event)
         return state
 
     def _condense(self, state: StreamState) -> StreamState:
@@ -312,6 +320,7 @@ class Call:
         """Charges the provider-reported usage if it is final, or else the worst-case cost."""
         if self._is_settled:
             return
+        self._reply = state.reply
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
@@ -343,6 +352,9 @@ class Call:
 
     def _settle(self, record: CallRecord) -> None:
         self._is_settled = True
+        record = replace(record, tools=self._reply.tools)
+        if self._conversation is not None:
+            self._conversation.settle(record, self._reply)
         duration_ns = time.monotonic_ns() - self._started_ns
         self._budget_client.settle(self._reserved.number, replace(record, duration_ns=duration_ns))
 

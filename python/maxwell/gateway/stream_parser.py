@@ -83,6 +83,7 @@ class UsageTracker:
         is_error = bool(data.get("error")) or data.get("type") == "error"
         self.state.failed |= is_error
         self._api.read_event(self.state, data)
+        self.state.reply.read(data)
         if not self._hides or is_error or "usage" not in data:
             return event
         if data.pop("usage") and not data.get("choices"):

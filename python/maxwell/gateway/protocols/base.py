@@ -9,6 +9,7 @@ import msgspec
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import TOKENS_MAX, Json, as_object, as_objects, as_text
+from maxwell.gateway.loops.replies import Reply
 from maxwell.gateway.model_request import UNBOUNDED_TOKENS, Attempt
 
 if TYPE_CHECKING:
@@ -81,6 +82,7 @@ class StreamState(msgspec.Struct):
         failed: whether the provider sent an error event.
         unreported_bytes: output received since the usage was last reported.
         usage: the result of `read_usage`, if a large `response` has been discarded.
+        reply: the tools that the response called.
     """
 
     response: Json = {}
@@ -89,6 +91,7 @@ class StreamState(msgspec.Struct):
     failed: bool = False
     unreported_bytes: int = 0
     usage: Usage | None = None
+    reply: Reply = msgspec.field(default_factory=Reply)
 
 
 class ApiAdapter(ABC):

@@ -14,6 +14,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.json_values import as_object, as_objects, as_text, decode
 from maxwell.gateway.large_requests import request_object
+from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import ModelRates, metered_rates
 from maxwell.gateway.model_servers.transformers import request_validation
 from maxwell.gateway.model_servers.transformers.call import TransformerCall, json_response
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import ServedTransformer, Setup
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.json_values import Json
+    from maxwell.gateway.loops.conversations import Conversations
     from maxwell.gateway.model_rate_lookup import Tariff
     from maxwell.gateway.routes import Route
     from maxwell.gateway.upstream_pool import UpstreamPool
@@ -65,11 +67,13 @@ class TransformerService:
         upstream_pool: UpstreamPool,
         tariff: Tariff,
         openai: Upstream | None,
+        conversations: Conversations,
     ) -> None:
         self._models = setup.transformers
         self._by_id = {m.digest: m for m in self._models} | {m.name: m for m in self._models}
         self._budget_client = budget_client
         self._openai = openai
+        self._conversations = conversations
         provider = Provider("", {}, ready=True, core_power_mw=setup.core_power_mw)
         self._upstream = _RegisteredModels(REGISTERED_PROVIDER, provider, upstream_pool, tariff)
         self._pool = WorkerPool()
@@ -112,10 +116,15 @@ class TransformerService:
             text = f"registered models serve /chat/completions and /embeddings, not {route.path}"
             raise Refusal("request", text)
         validated = await offload_if_large(data, lambda: parse(request_object(data), model))
+        step = None
+        if route.api is CHAT:
+            step = await offload_if_large(
+                data, lambda: latest_step(CHAT.operation, request_object(data))
+            )
         async with self._pool.slot(is_proof=validated.job.proof is not None):
             if is_disconnected(request):
                 return web.Response()
-            return await TransformerCall(
+            call = TransformerCall(
                 request,
                 route,
                 self._upstream,
@@ -123,7 +132,9 @@ class TransformerService:
                 model=model,
                 validated=validated,
                 pool=self._pool,
-            ).run(purse)
+            )
+            with self._conversations.follow(step) as conversation:
+                return await call.run(purse, conversation)
 
     def served_name(self, route: Route, name: str) -> str | None:
         """Returns the name of the registered model that a request selects, if any."""
