@@ -95,7 +95,7 @@ class Workload:
         """Returns whether a call was refused, which skips the remaining steps."""
         return any(getattr(self, name)(*arguments) for name, *arguments in steps)
 
-    def call(self, service, path, body):
+    def call(self, service, path, body, encoding=None):
         # These imports take a second under emulation.
         from http.client import HTTPConnection, HTTPException
         from urllib.parse import urlsplit
@@ -109,11 +109,15 @@ class Workload:
         if service == "anthropic":
             headers["anthropic-version"] = "2023-06-01"
         data = json.dumps(body).replace("$PREVIOUS_ID", self.previous_id).encode()
+        if encoding == "zstd":
+            # A frame with one uncompressed block needs no library.
+            headers["content-encoding"] = encoding
+            data = b"\x28\xb5\x2f\xfd\x00\x58" + (len(data) << 3 | 1).to_bytes(3, "little") + data
         connection = HTTPConnection(url.netloc)
         try:
             connection.request("POST", url.path.rstrip("/") + path, data, headers)
             reply = connection.getresponse()
-            status, text = reply.status, reply.read().decode()
+            status, text = reply.status, reply.read().decode(errors="replace")
         except (OSError, HTTPException) as error:
             status, text = 0, repr(error)
         finally:

@@ -178,10 +178,10 @@ def test_an_unlisted_model_is_refused_with_the_line_to_add(start: StartRun, tmp_
 def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) -> None:
     with start(Purse(100 * KILOJOULE, 500_000)) as run:
         client = run.openai()
-        with pytest.raises(openai.NotFoundError, match="/images/generations is not served"):
-            client.images.generate(model="gpt-image-1", prompt="a cat")
-        with pytest.raises(openai.BadRequestError, match="'web_search' is not served"):
-            client.responses.create(model=MINI, input="?", tools=[{"type": "web_search"}])
+        with pytest.raises(openai.NotFoundError, match="/batches is not served"):
+            client.batches.list()
+        with pytest.raises(openai.BadRequestError, match="'mcp' is not served"):
+            client.responses.create(model=MINI, input="?", tools=[{"type": "mcp"}])
         with pytest.raises(openai.AuthenticationError, match="invalid API key for this run"):
             client.with_options(api_key="sk-other").models.list()
     assert provider.seen == []

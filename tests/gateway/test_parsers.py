@@ -14,7 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from maxwell.gateway.billing_ipc import Account
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.hosted_features import admit_features
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
 from maxwell.gateway.protocols import gemini, ollama, openai
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
@@ -131,8 +133,8 @@ def test_input_token_upper_bounds() -> None:
 @pytest.mark.parametrize(
     ("api", "more", "expected_text"),
     [
-        (RESPONSES, {"tools": [{"type": "code_interpreter"}]}, "'code_interpreter' is not served"),
-        (MESSAGES, {"tools": [{"type": "web_search_20250305"}]}, "'web_search_20250305'"),
+        (RESPONSES, {"tools": [{"type": "code_interpreter"}]}, "'code_interpreter'"),
+        (MESSAGES, {"tools": [{"type": "web_fetch_20250910"}]}, "'web_fetch_20250910'"),
         (MESSAGES, {"mcp_servers": [{}]}, "mcp_servers"),
         (CHAT, {"web_search_options": {}}, "web_search_options"),
         (RESPONSES, {"multi_agent": {"enabled": True}}, "multi_agent"),
@@ -149,8 +151,9 @@ def test_input_token_upper_bounds() -> None:
 def test_requests_with_unbounded_cost_are_rejected(
     api: object, more: dict[str, object], expected_text: str
 ) -> None:
+    data, account = body(**more), Account(0, (False, True))
     with pytest.raises(Refusal, match=expected_text):
-        parse_request(api, body(**more))  # type: ignore[arg-type]
+        admit_features(parse_request(api, data), "openai", account, caps_energy=False)
 
 
 @pytest.mark.parametrize(

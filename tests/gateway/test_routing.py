@@ -152,9 +152,9 @@ def test_unknown_model_is_served_unchanged_without_a_limit():
 def test_refusals_before_reservation_are_recorded_with_a_reason():
     with session() as s:
         s.call("chat", model="unlisted")
-        s.call("responses", tools=[{"type": "web_search"}])
-        s.http.post("/openai/v1/images/generations")
-    words = ("no price", "web_search", "/images/generations")
+        s.call("responses", tools=[{"type": "mcp"}])
+        s.http.post("/openai/v1/batches")
+    words = ("no price", "mcp", "/batches")
     for record, word in zip(s.records("refused"), words, strict=True):
         assert word in record.reason
 

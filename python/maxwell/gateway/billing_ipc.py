@@ -33,6 +33,8 @@ class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     cache_write_microusd: int | None = None
     cache_write_long_microusd: int | None = None
     output_microusd: int = 0
+    web_search_microusd: int | None = None
+    """The fee for one search."""
     input_uj: int | None = None
     """Energy per input token, or None if the entry has no energy values."""
     ignores_input: bool = False
@@ -119,6 +121,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     is_confined: bool
     requires: tuple[bool, bool]
     """Two flags: whether a model needs an energy estimate, and a price, to be called."""
+    caps_energy: bool = False
+    """Whether `energy_max` or a grant limits the energy of calls, and not only the job's budget."""
     providers: dict[str, Provider]
     own: dict[str, TariffEntry]
     tariff_file: str

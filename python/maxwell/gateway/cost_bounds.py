@@ -29,6 +29,9 @@ class _Pass(NamedTuple):
     output_max: int
     input_microusd: Decimal
     token_microusd: Decimal
+    search_microusd: Decimal
+    searched_token_microusd: Decimal
+    """The price of an input token in a call that searches."""
 
 
 class CostBound:
@@ -57,6 +60,8 @@ class CostBound:
         has_limit: bool,
     ) -> None:
         self._choices = request.choices
+        self._search = search = request.search
+        self._requested_tokens = request.output_tokens
         self._passes: list[_Pass] = []
         requested = request.output_tokens if has_limit else 0
         if requested is None:
@@ -70,15 +75,21 @@ class CostBound:
             # Providers reject input beyond the context window free of charge.
             window = None if request.is_batch else terms.context_window
             input_count = min(input_tokens, window or input_tokens)
-            rates = [(Decimal(0), Decimal(0))]
+            output = attempt.output_floor, attempt.output_tokens or requested
+            # The total input selects the price of a model that charges more for long prompts.
+            total = (
+                search.input_tokens(search.uses, input_count, output[1]) if search else input_count
+            )
+            rates, fee = [(Decimal(0), Decimal(0))], Decimal(0)
             if terms.prices is not None:
                 speed = {"speed": attempt.speed} if attempt.speed else {}
-                rates = [
-                    terms.prices.rates_microusd(kinds, input_count, c | speed, at) for c in contexts
-                ]
-            output = attempt.output_floor, attempt.output_tokens or requested
+                rates = [terms.prices.rates_microusd(kinds, total, c | speed, at) for c in contexts]
+                if search is not None:
+                    fee = terms.prices.search_microusd(at, is_preview=search.is_preview)
             highest = max(rate[0] for rate in rates), max(rate[1] for rate in rates)
-            self._passes.append(_Pass(terms, input_count, *output, *highest))
+            self._passes.append(
+                _Pass(terms, input_count, *output, *highest, fee, highest[0] / max(1, total))
+            )
         self.longest = max(entry.output_max for entry in self._passes)
         self.shortest = min(self.longest, request.thinking_tokens + SHORTEST_TOKENS)
 
@@ -89,8 +100,15 @@ class CostBound:
             output_count = (
                 max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
             )
-            energy_uj += entry.terms.energy_uj(entry.input_tokens, output_count, self._choices)
-            cost += entry.input_microusd + output_count * entry.token_microusd
+            input_count, input_cost = entry.input_tokens, entry.input_microusd
+            if (search := self._search) is not None:
+                uses = search.allowed(output_tokens, self._requested_tokens)
+                written = min(output_tokens, entry.output_max)
+                input_count = search.input_tokens(uses, input_count, written)
+                input_cost = input_count * entry.searched_token_microusd
+                input_cost += uses * self._choices * entry.search_microusd
+            energy_uj += entry.terms.energy_uj(input_count, output_count, self._choices)
+            cost += input_cost + output_count * entry.token_microusd
         return Amount(energy_uj, ceil(cost))
 
     def affordable(self, funds: Amount) -> int:

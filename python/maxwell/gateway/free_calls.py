@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import web
 
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.hosted_features import unbounded_error
 from maxwell.gateway.http_helpers import read_request, read_response, relayed_response
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.large_requests import request_object
@@ -53,6 +54,9 @@ def _count_items(data: bytes) -> int | None:
     items = msgspec.json.encode({"input": request_object(data).get("items")})
     # Any model may read the items later; this one has the highest token count per image.
     parsed = parse_request(RESPONSES, items, "gpt-4o-mini")
+    if parsed.unbounded:
+        # A later call, under any limit, would use the tool without naming it.
+        raise unbounded_error(parsed.unbounded)
     return None if parsed.references else parsed.input_tokens
 
 

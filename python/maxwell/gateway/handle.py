@@ -199,6 +199,7 @@ class Gateway:
             variables={name: value for name, value in seen.items() if self.key in value},
             is_confined=self._has_socket,
             requires=(requires_energy, limits_cost),
+            caps_energy=self._owner.requires_energy(),
             providers={name: provider for name, provider in known.items() if provider.ready},
             own=user_tariff,
             tariff_file=str(path),

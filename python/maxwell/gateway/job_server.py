@@ -14,6 +14,7 @@ from maxwell.gateway.connections import ConnectionGroup
 from maxwell.gateway.environment import job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.hosted_features import admit_features
 from maxwell.gateway.http_helpers import read_request, refusal_response
 from maxwell.gateway.job_limits import JobLimits
 from maxwell.gateway.large_requests import parse_body, requested_model, with_body
@@ -169,7 +170,10 @@ class JobServer:
         assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route.provider)
         parsed = await parse_body(route.api, data, route.model)
-        if upstream.has_deployments and any(account.requires):
+        requires = admit_features(
+            parsed, upstream.name, account, caps_energy=self._setup.caps_energy
+        )
+        if upstream.has_deployments and any(requires) and not parsed.is_media:
             error = await identify_deployment(
                 request, route, parsed.model, upstream, self._budget_client, account.purse
             )
@@ -181,7 +185,7 @@ class JobServer:
                 terms,
                 model,
                 upstream.name,
-                account.requires,
+                requires,
                 writes=writes,
                 address=upstream.address,
             )

@@ -13,6 +13,7 @@ import msgspec
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import Json
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
+from maxwell.gateway.web_search import WebSearch
 
 if TYPE_CHECKING:
     from maxwell.gateway.protocols.base import ApiAdapter
@@ -66,6 +67,10 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         output_kinds: `genai-prices` rates that may apply to the output.
         hides_usage: whether to strip usage from the stream because only the gateway requested it.
         added: optional keys that the gateway added to `body`.
+        search: the provider's web search, if the request enables it.
+        unbounded: the name of a provider-hosted feature whose cost has no upper bound.
+        is_media: whether the output is an image or speech, which has no published energy estimate.
+        characters: the length of the text, if the model is billed by the character.
     """
 
     body: Json
@@ -87,11 +92,21 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     output_kinds: tuple[str, ...] = ("output_mtok", "output_reasoning_mtok")
     hides_usage: bool = False
     added: list[str] = []
+    search: WebSearch | None = None
+    unbounded: str = ""
+    is_media: bool = False
+    characters: int = 0
 
     @property
     def models(self) -> list[str]:
         """Every model that the request names."""
         return [self.model, *(a.model for a in self.attempts if a.model is not None)]
+
+    def searches_allowed(self, output_limit: int) -> int | None:
+        """Returns the maximum searches to send with an output limit; None to send none."""
+        if self.search is None or not self.search.is_adjustable:
+            return None
+        return self.search.allowed(output_limit, self.output_tokens)
 
     @property
     def has_fallbacks(self) -> bool:
@@ -111,7 +126,7 @@ def parse_request(
         decoded: the JSON object in `data`, if the caller has it. The result takes it over.
 
     Raises:
-        Refusal: the request is invalid, or its cost has no upper bound.
+        Refusal: the request is invalid.
     """
     try:
         body = decoded or msgspec.json.decode(data, type=Json)

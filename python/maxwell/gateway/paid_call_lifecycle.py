@@ -158,6 +158,8 @@ class Call:
                     self._body.accept()
                     if reply.content_type in {_SSE, _NDJSON}:
                         return await self._stream(reply)
+                    if self._api.returns_audio:
+                        return await self._relay_audio(reply)
                 body = await read_response(reply)
                 self._is_sent = reply.status < 300
                 if not await self._body.adjust(reply.status, body):
@@ -287,6 +289,22 @@ class Call:
         self._upstream.history.forget(self._parsed.conversation)
         used = Amount(*map(min, astuple(record.used), astuple(most)))
         self._settle(replace(record, used=used, estimated=True))
+
+    async def _relay_audio(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
+        """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
+        self._settle_reported(StreamState(finished=True), 0)
+        response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
+        client = ClientStream(self._request, response)
+        try:
+            await client.open()
+            async for chunk in reply.content.iter_any():
+                await client.write(chunk)
+                if is_disconnected(self._request):
+                    break
+        except (aiohttp.ClientError, TimeoutError):
+            client.abort()
+        await client.close()
+        return response
 
     async def _process_chunk(
         self, chunk: bytes, events: EventSplitter, watch: UsageTracker

@@ -19,6 +19,10 @@ _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
 _LONG_CACHE_WRITE_FACTOR: Final = 2
 """Input price multiplier for Anthropic's 1-hour and OpenAI's 12-hour cache writes."""
 _US_INFERENCE_FACTOR: Final = Decimal("1.1")
+_SEARCH_MICROUSD: Final = 10_000
+_PREVIEW_SEARCH_MICROUSD: Final = 25_000
+_GEMINI_SEARCH_MICROUSD: Final = 35_000
+"""List prices of a web search in November 2025, for the cases that `genai-prices` lacks."""
 _ZERO_COUNTS: Final = dict.fromkeys(
     ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
 )
@@ -31,9 +35,18 @@ class Prices:
     Args:
         source: the origin of the prices, shown on the bill.
         caches_implicitly: whether a request may incur cache writes without opting in.
+        search_microusd: the fee for a web search, if it overrides the published one.
     """
 
-    def __init__(self, model: ModelInfo, source: str, *, caches_implicitly: bool = True) -> None:
+    def __init__(
+        self,
+        model: ModelInfo,
+        source: str,
+        *,
+        caches_implicitly: bool = True,
+        search_microusd: int | None = None,
+    ) -> None:
+        self._search_microusd = search_microusd
         self._model = model
         self._caches_implicitly = caches_implicitly
         self.source = source
@@ -46,12 +59,13 @@ class Prices:
         """Returns the cost of the given token counts, in microdollars.
 
         The keys of `counts` are `genai_prices.Usage` field names, plus `cache_write_12h_tokens`.
+        Web searches are left out; see `search_microusd`.
 
         Raises:
             ValueError: the counts contradict each other.
         """
         listed = self._model.get_prices(at, context)
-        counts = _ZERO_COUNTS | dict(counts)
+        counts = _ZERO_COUNTS | dict(counts) | {"web_searches": 0}
         long_writes = counts.pop("cache_write_12h_tokens", 0)
         if long_writes > counts["cache_write_tokens"]:
             raise ValueError("more 12-hour cache writes than cache writes")
@@ -63,6 +77,16 @@ class Prices:
             )
             cost += long_writes * (long - short)
         return cost * _geo_factor(context)
+
+    def search_microusd(self, at: datetime, *, is_preview: bool) -> Decimal:
+        """Returns the fee for one web search."""
+        if self._search_microusd is not None:
+            return Decimal(self._search_microusd)
+        if is_preview:
+            return Decimal(_PREVIEW_SEARCH_MICROUSD)
+        listed = self._rate(self._model.get_prices(at, {}), "web_searches_kcount", 0) * 1_000
+        is_gemini = "gemini" in self.model_id
+        return listed or Decimal(_GEMINI_SEARCH_MICROUSD if is_gemini else _SEARCH_MICROUSD)
 
     def rates_microusd(
         self,
@@ -113,7 +137,12 @@ def prices_from_tariff(name: str, entry: TariffEntry, tiers: Mapping[str, Tariff
     ]
     model = ModelInfo(name, ClauseEquals(name), prices=_model_price(entry), price_variants=variants)
     is_implicit = entry.cache_write_microusd is not None or "gpt-" in name
-    return Prices(model, entry.source, caches_implicitly=is_implicit)
+    return Prices(
+        model,
+        entry.source,
+        caches_implicitly=is_implicit,
+        search_microusd=entry.web_search_microusd,
+    )
 
 
 def _model_price(entry: TariffEntry) -> ModelPrice:

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.environment import KEY_PREFIX
-from maxwell.gateway.protocols import anthropic, gemini, ollama, openai
+from maxwell.gateway.protocols import anthropic, gemini, ollama, openai, openai_media
 from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI, PROVIDERS
 
 if TYPE_CHECKING:
@@ -17,8 +17,8 @@ RESPONSES: Final = openai.Responses()
 EMBEDDINGS: Final = openai.Embeddings()
 MESSAGES: Final = anthropic.Messages()
 SERVED: Final = (
-    "it serves chat endpoints such as /chat/completions, embeddings and free endpoints "
-    "(`maxwell docs model-gateway`)"
+    "it serves chat endpoints such as /chat/completions, embeddings, image generation, speech "
+    "and free endpoints (`maxwell docs model-gateway`)"
 )
 
 _ID: Final = r"[\w.:@-]+"
@@ -36,6 +36,8 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
         ("POST", "/responses", RESPONSES),
         ("POST", "/responses/compact", openai.Compaction()),
         ("POST", "/embeddings", EMBEDDINGS),
+        ("POST", "/images/generations", openai_media.Images()),
+        ("POST", "/audio/speech", openai_media.Speech()),
         ("POST", "/responses/input_tokens|/moderations|/conversations|/files", None),
         ("GET", rf"/models(?:/{_ID}){{0,2}}|/responses/{_ID}/input_items", None),
         ("GET|DELETE", rf"/responses/{_ID}", None),

@@ -27,7 +27,14 @@ TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
 _TIER_SIMILARITY_MIN: Final = 0.75
 """Catches one swap in `fast`, but not the versions `latest` and `stable`."""
 _VERSIONS: Final = ("latest", "stable")
-_PRICE_KEYS: Final = ("input", "cached_input", "cache_write", "cache_write_long", "output")
+_PRICE_KEYS: Final = (
+    "input",
+    "cached_input",
+    "cache_write",
+    "cache_write_long",
+    "output",
+    "web_search",
+)
 _KEYS: Final = (
     *_PRICE_KEYS,
     "model",
@@ -200,6 +207,7 @@ def _read_model(
         cache_write_long_microusd=prices["cache_write_long"],
         model=table.text("model", default=""),
         output_tokens_max=table.integer("output_tokens_max", default=0, minimum=0, maximum=10**9),
+        web_search_microusd=prices["web_search"],
         output_microusd=prices["output"] or 0,
         input_uj=(energies["input_energy"] or 0) if has_energy else None,
         ignores_input=table.has("output_energy") and not table.has("input_energy"),

@@ -62,6 +62,9 @@ def price_usage(
             unrated_tokens += counts["input_tokens"]
         if rates.prices is not None:
             cost += rates.prices.cost_microusd(counts, context, at)
+            if searches := counts.get("web_searches"):
+                is_preview = request.search is not None and request.search.is_preview
+                cost += searches * rates.prices.search_microusd(at, is_preview=is_preview)
     cost_source = terms.cost_source
     if upstream.reports_cost and usage.cost_usd is not None and not terms.is_user_priced:
         # Rounding removes binary floating-point noise, which would add a micro-dollar.

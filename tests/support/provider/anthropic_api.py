@@ -64,7 +64,12 @@ def create_message(request: Request) -> dict | Stream:
         content.append({"type": "fallback", "trigger": trigger, **hop})
 
     speed = {"service_tier": "standard", "speed": body.get("speed") or "standard"}
+    searches = 0
+    if search := request.hosted_tool("web_search"):
+        usage, searches = request.search(usage, search.get("max_uses"))
     counts = _counts(usage) | speed
+    if searches:
+        counts["server_tool_use"] = {"web_search_requests": searches, "web_fetch_requests": 0}
     if iterations:
         counts["iterations"] = [*iterations, _counts(usage) | {"type": kind, "model": usage.model}]
     if tool := request.tool_call(body.get("tools") or [], '"tool_result"'):

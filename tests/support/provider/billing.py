@@ -34,6 +34,12 @@ MODELS = {
     "claude-opus-4-6": Model(128_000, {"default": "5 0.5 25"}),
     "claude-opus-5-5": Model(128_000, {"default": "4 0.2 20", "fast": "8 0.4 40"}),
     "gemini-2.5-flash": Model(65_536, {"default": "0.3 0.03 2.5"}),
+    "gemini-3-flash-preview": Model(65_536, {"default": "0.5 0.05 3"}),
+    "gpt-4o-search-preview": Model(16_384, {"default": "2.5 2.5 10"}),
+    "gpt-image-1": Model(0, {"default": "5 1.25 40"}),
+    "gpt-image-1.5": Model(0, {"default": "5 1.25 32"}),
+    "gpt-4o-mini-tts": Model(0, {"default": "0.6 0.6 12"}),
+    "tts-1": Model(0, {"default": "15 15 0"}),  # A character counts as a token.
     "llama3.2": Model(131_072, {"default": "0 0 0"}),
 }
 CACHE_WRITE_5M_FACTOR = Fraction(5, 4)
@@ -56,6 +62,7 @@ class Usage:
     cache_write_5m_tokens: int = 0
     cache_write_1h_tokens: int = 0
     tier: str = "default"
+    fees_microusd: int = 0
 
     @property
     def prompt_tokens(self) -> int:
@@ -76,6 +83,7 @@ class Usage:
             + self.cache_write_5m_tokens * input_price * CACHE_WRITE_5M_FACTOR
             + self.cache_write_1h_tokens * input_price * CACHE_WRITE_1H_FACTOR
             + self.output_tokens * output_price
+            + self.fees_microusd
         )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from support.provider import request as shared
 from support.provider.request import ANSWER, PIECES, ApiError, Request, Stream, data_event
 
@@ -30,6 +32,13 @@ def generate_content(request: Request) -> dict | Stream:
     config = request.body.get("generationConfig") or request.body.get("generation_config") or {}
     maximum = config.get("maxOutputTokens", config.get("max_output_tokens"))
     usage, truncated = request.generate(model, request.input_tokens(*INPUT_KEYS), maximum)
+    queries = []
+    if any(
+        tool.keys() & {"googleSearch", "google_search"} for tool in request.body.get("tools") or []
+    ):
+        queries = [f"query {n}" for n in range(request.behavior.searches)]
+        fees = 35_000 * bool(queries) if model.startswith("gemini-2") else 14_000 * len(queries)
+        usage = replace(usage, fees_microusd=fees)
     request.bill(usage, truncated=truncated)
     functions = [
         function
@@ -49,6 +58,8 @@ def generate_content(request: Request) -> dict | Stream:
         for part in parts
     ]
     chunks[-1]["candidates"][0]["finishReason"] = "MAX_TOKENS" if truncated else "STOP"
+    if queries:
+        chunks[-1]["candidates"][0]["groundingMetadata"] = {"webSearchQueries": queries}
     if not request.behavior.omit_usage:
         # Every chunk has usage, but only the last is complete. Thoughts are billed as output.
         for chunk in chunks:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 
 from openai import types
 from openai.types import responses
@@ -42,6 +43,8 @@ def chat(request: Request) -> dict | Stream:
         _chat_maximum(request),
         tier=_tier(request),
     )
+    if "search-preview" in usage.model:
+        usage = replace(usage, fees_microusd=25_000)
     wants_usage = not body.get("stream") or (body.get("stream_options") or {}).get("include_usage")
     request.bill(usage, truncated=truncated, reported=bool(wants_usage))
     counts = None
@@ -103,6 +106,12 @@ def create_response(request: Request) -> dict | Stream:
         minimum=16,
         tier=_tier(request),
     )
+    searches = []
+    if request.hosted_tool("web_search"):
+        usage, count = request.search(usage, body.get("max_tool_calls"))
+        call = {"type": "web_search_call", "status": "completed"}
+        call["action"] = {"type": "search", "query": "tides"}
+        searches = [call | {"id": f"ws_{request.number}_{n}"} for n in range(count)]
     request.bill(usage, truncated=truncated)
     status = "incomplete" if truncated else "completed"
     if tool := request.tool_call(body.get("tools") or [], '"function_call_output"'):
@@ -120,7 +129,7 @@ def create_response(request: Request) -> dict | Stream:
         model=usage.model,
         status=status,
         incomplete_details={"reason": "max_output_tokens"} if truncated else None,
-        output=[item | {"status": status}],
+        output=[*searches, item | {"status": status}],
         parallel_tool_calls=True,
         tool_choice="auto",
         tools=[],
@@ -155,7 +164,7 @@ def _response_stream(response: dict) -> Stream:
         fields |= {"type": f"response.{kind}", "sequence_number": len(events)}
         events.append(build(getattr(responses, f"Response{name}Event"), **fields))
 
-    (item,) = response["output"]
+    item = response["output"][-1]
     position = {"item_id": item["id"], "output_index": 0}
     started = {"status": "in_progress", "output": [], "usage": None, "incomplete_details": None}
     emit("created", response=response | started)

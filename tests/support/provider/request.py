@@ -34,6 +34,10 @@ class Behavior:
     """Anthropic: sends an `error` event after `message_start`."""
     decline_after: int = -1
     """Anthropic: hands over to the first fallback model after this many output tokens."""
+    searches: int = 3
+    """Web searches that the model runs unless the request's maximum is lower."""
+    result_tokens: int = 5_000
+    """The size of one search's results."""
 
     def overridden_by(self, text: str) -> Behavior:
         """Applies the last directive in a request's text."""
@@ -56,7 +60,7 @@ class ApiError(Exception):
 
 @dataclass(frozen=True)
 class Stream:
-    chunks: list[str]
+    chunks: list[str] | list[bytes]
     content_type: str = "text/event-stream"
 
 
@@ -108,6 +112,19 @@ class Request:
         usage = Usage(model, input_tokens - cached, output, cached, tier=tier)
         return usage, output < self.behavior.output_tokens
 
+    def search(self, usage: Usage, maximum: int | None) -> tuple[Usage, int]:
+        """Adds web searches at a cent each. After each one, the model reads everything again."""
+        count = min(self.behavior.searches, maximum or self.behavior.searches)
+        read = sum(
+            usage.prompt_tokens + n * self.behavior.result_tokens for n in range(1, count + 1)
+        )
+        fees = count * 10_000
+        return replace(usage, input_tokens=usage.input_tokens + read, fees_microusd=fees), count
+
+    def hosted_tool(self, prefix: str) -> dict | None:
+        tools = self.body.get("tools") or []
+        return next((tool for tool in tools if (tool.get("type") or "").startswith(prefix)), None)
+
     def bill(self, *passes: Usage, truncated: bool = False, reported: bool = True) -> None:
         reported = reported and not (self.behavior.omit_usage or self.behavior.disconnect)
         self.invoice.lines.append(InvoiceLine(self.path, passes, reported, truncated))
@@ -115,6 +132,7 @@ class Request:
     def tool_call(self, functions: list[dict], result_marker: str) -> tuple[str, dict] | None:
         """Returns a call of the first function, unless the request contains a tool result."""
         named = [function for function in functions if "name" in function]
+        named = [function for function in named if "web_search_" not in str(function.get("type"))]
         if not named or re.search(result_marker, json.dumps(self.body)):
             return None
         schemas = (v for key, v in named[0].items() if re.match("parameters|input_schema", key))

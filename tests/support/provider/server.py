@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
+from support.provider import anthropic_api, gemini_api, media_api, ollama_api, openai_api
 from support.provider.billing import Invoice
 from support.provider.request import ApiError, Behavior, Request, Stream
 
@@ -27,6 +27,7 @@ SERVICES = (
     ("ollama", r"(/ollama)?/api", ollama_api, ""),
     ("ollama", r"/ollama/v1", openai_api, ""),
     ("openai", r"/v1", openai_api, ""),
+    ("openai", r"/v1", media_api, ""),
 )
 
 
@@ -95,7 +96,7 @@ class Handler(BaseHTTPRequestHandler):
         if isinstance(reply, Stream):
             self.send_header("content-type", reply.content_type)
             self.send_header("transfer-encoding", "chunked")
-            chunks = [chunk.encode() for chunk in (*reply.chunks, "")]
+            chunks = [c.encode() if isinstance(c, str) else c for c in (*reply.chunks, "")]
             frames = [b"%x\r\n%b\r\n" % (len(chunk), chunk) for chunk in chunks]
         else:
             data = json.dumps(reply).encode()

@@ -11,12 +11,14 @@ from maxwell.gateway.protocols.base import (
     StreamState,
     Usage,
     add_compaction,
-    hosted_feature_error,
     inspect_content,
     inspect_tools,
+    is_web_search,
     read_integer,
+    split_web_search,
 )
 from maxwell.gateway.published_rates import read_usage
+from maxwell.gateway.web_search import USES_DEFAULT, WebSearch
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
@@ -42,8 +44,12 @@ class Messages(ApiAdapter):
         """Computes token bounds, including threads, compaction and fallback models."""
         body = request.body
         if body.get("mcp_servers"):
-            raise hosted_feature_error("mcp_servers")
-        inspect_tools(request, body.get("tools"))
+            request.unbounded = "mcp_servers"
+        search, tools = split_web_search(body.get("tools"))
+        if search is not None:
+            uses = read_integer(search, "max_uses") or USES_DEFAULT
+            request.search = WebSearch(uses, is_adjustable=True)
+        inspect_tools(request, tools)
         inspect_content(request, body.get("messages"))
         inspect_content(request, body.get("system"))
         # A maximum of 0 only warms the prompt cache.
@@ -75,7 +81,7 @@ class Messages(ApiAdapter):
         )
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Lowers `max_tokens` of the request and of each fallback."""
+        """Lowers `max_tokens` of the request and of each fallback, and a search's `max_uses`."""
         requested = request.output_tokens
         body = request.body | {
             "max_tokens": tokens if requested is None else min(requested, tokens)
@@ -84,6 +90,11 @@ class Messages(ApiAdapter):
             body["fallbacks"] = [
                 entry | {"max_tokens": tokens} if (entry.get("max_tokens") or 0) > tokens else entry
                 for entry in fallbacks
+            ]
+        if uses := request.searches_allowed(tokens):
+            body["tools"] = [
+                tool | {"max_uses": uses} if is_web_search(tool) else tool
+                for tool in as_objects(body.get("tools"))
             ]
         return body
 
@@ -158,6 +169,13 @@ class Messages(ApiAdapter):
             is_free = as_object(refusal).get("category", "unreported") in _FREE_REFUSALS
             if counts.get("output_tokens") or not is_free:
                 usage.passes.append((model, counts))
+        # Searches are reported for the whole request.
+        if (
+            usage.passes
+            and (missing := top.get("web_searches", 0) - usage.total("web_searches")) > 0
+        ):
+            last = usage.passes[-1][1]
+            last["web_searches"] = last.get("web_searches", 0) + missing
         return usage
 
 

@@ -102,19 +102,21 @@ class ApiAdapter(ABC):
         has_limit: whether requests accept an output token limit.
         history_key: the body key of the message list that grows from turn to turn.
         counts_references: whether the result of `count_request` includes stored input.
+        returns_audio: whether a response that is not an event stream is audio instead of JSON.
     """
 
     operation: ClassVar[str] = "chat"
     has_limit: ClassVar[bool] = False
     history_key: ClassVar[str] = ""
     counts_references: ClassVar[bool] = True
+    returns_audio: ClassVar[bool] = False
 
     @abstractmethod
     def inspect(self, request: ModelRequest) -> None:
         """Sets a request's input and output token bounds from its body.
 
         Raises:
-            Refusal: the request is invalid, or its cost has no upper bound.
+            Refusal: the request is invalid.
         """
 
     @abstractmethod
@@ -155,21 +157,20 @@ def read_integer(
     )
 
 
-def hosted_feature_error(feature: str) -> Refusal:
-    """Builds the error for a provider-hosted feature, whose cost cannot be bounded."""
-    return Refusal(
-        "request",
-        f"{feature} is not served: it runs at the provider and its cost has no upper bound; "
-        "use a tool that the program runs itself",
-    )
+def is_web_search(tool: Json) -> bool:
+    """Returns whether an OpenAI or Anthropic tool is a version of the provider's web search."""
+    return as_text(tool.get("type")).startswith("web_search")
+
+
+def split_web_search(tools: object) -> tuple[Json | None, list[Json]]:
+    """Returns the first web search tool, and all other tools."""
+    listed = as_objects(tools)
+    search = next(filter(is_web_search, listed), None)
+    return search, [tool for tool in listed if tool is not search]
 
 
 def inspect_tools(request: ModelRequest, tools: object) -> None:
-    """Adds the tokens of provider-injected tool definitions to `request.input_tokens`.
-
-    Raises:
-        Refusal: a tool runs at the provider.
-    """
+    """Adds the tokens of provider-injected tool definitions, and notes provider-hosted tools."""
     pending = as_objects(tools)
     while pending:
         tool = pending.pop()
@@ -179,7 +180,8 @@ def inspect_tools(request: ModelRequest, tools: object) -> None:
             kind = "local_shell"
         prefix = next(filter(kind.startswith, _CLIENT_TOOLS), None)
         if prefix is None:
-            raise hosted_feature_error(f"the tool {kind[:80]!r}")
+            request.unbounded = f"the tool {kind[:80]!r}"
+            continue
         request.input_tokens += _CLIENT_TOOLS[prefix]
         pending += as_objects(tool.get("tools"))
 

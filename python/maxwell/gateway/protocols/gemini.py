@@ -13,18 +13,23 @@ from maxwell.gateway.protocols.base import (
     StreamState,
     Usage,
     add_image,
-    hosted_feature_error,
     read_integer,
 )
 from maxwell.gateway.published_rates import read_usage
+from maxwell.gateway.web_search import WebSearch
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
 
 _CLIENT_TOOLS: Final = {"functionDeclarations": 0, "computerUse": 10_000}
 """Client-side tool types, with a token allowance for each provider-added definition."""
+_SEARCH_TOOLS: Final = ("googleSearch", "googleSearchRetrieval")
+_BILLED_PER_PROMPT: Final = ("gemini-1", "gemini-2")
+"""Models with one fee per grounded prompt. Later ones bill each query, and accept no maximum."""
 _MEDIA_KINDS: Final = ("input_audio_mtok", "input_image_mtok", "input_video_mtok")
 _EMBEDDED_FILE_TOKENS: Final = 8_192
+_QUERIES: Final = "webSearchQueryCount"
+"""Where a stream's state keeps the number of searches."""
 
 
 class Generate(ApiAdapter):
@@ -39,9 +44,12 @@ class Generate(ApiAdapter):
         body = request.body = _camel(request.body)
         for tool in map(_camel, as_objects(body.get("tools"))):
             for name in tool:
-                if name not in _CLIENT_TOOLS:
-                    raise hosted_feature_error(f"the tool {name[:80]!r}")
-                request.input_tokens += _CLIENT_TOOLS[name]
+                if name in _CLIENT_TOOLS:
+                    request.input_tokens += _CLIENT_TOOLS[name]
+                elif name in _SEARCH_TOOLS and request.model.startswith(_BILLED_PER_PROMPT):
+                    request.search = WebSearch(1)
+                else:
+                    request.unbounded = f"the tool {name[:80]!r}"
         for key in ("contents", "systemInstruction"):
             _inspect_contents(request, body.get(key), UNBOUNDED_TOKENS)
         if cache := as_text(body.get("cachedContent")):
@@ -57,6 +65,7 @@ class Generate(ApiAdapter):
         for medium in ("audio", "image", "video"):
             if medium in modalities or medium in request.model:
                 request.output_kinds += (f"output_{medium}_mtok",)
+                request.is_media = True
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `generationConfig.maxOutputTokens`."""
@@ -76,10 +85,17 @@ class Generate(ApiAdapter):
             state.finished |= bool(candidate.get("finishReason"))
             if candidate.get("finishReason") == "MAX_TOKENS":
                 state.response["candidates"] = [candidate]
+        if queries := _count_queries(event):
+            state.response[_QUERIES] = max(queries, as_count(state.response.get(_QUERIES)))
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts token usage, counting thinking tokens as output."""
-        return _read_usage(response)
+        """Extracts token usage, counting thinking tokens as output, and the searches."""
+        usage = _read_usage(response)
+        queries = max(_count_queries(response), as_count(response.get(_QUERIES)))
+        if usage is not None and queries:
+            is_per_prompt = request.model.startswith(_BILLED_PER_PROMPT)
+            usage.passes[0][1]["web_searches"] = 1 if is_per_prompt else queries
+        return usage
 
 
 class Embed(ApiAdapter):
@@ -108,6 +124,13 @@ def _read_usage(response: Json) -> Usage | None:
     ]
     model, tier = as_text(response.get("modelVersion")), _tier(response["usageMetadata"])
     return Usage([("", counts)], model, tier, hit_limit="MAX_TOKENS" in reasons)
+
+
+def _count_queries(response: Json) -> int:
+    return sum(
+        len(as_list(as_object(candidate.get("groundingMetadata")).get("webSearchQueries")))
+        for candidate in as_objects(response.get("candidates"))
+    )
 
 
 def _inspect_contents(request: ModelRequest, contents: object, file_tokens: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -15,12 +16,13 @@ from maxwell.gateway.protocols.base import (
     StreamState,
     Usage,
     add_compaction,
-    hosted_feature_error,
     inspect_content,
     inspect_tools,
     read_integer,
+    split_web_search,
 )
 from maxwell.gateway.published_rates import read_usage
+from maxwell.gateway.web_search import USES_DEFAULT, WebSearch
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
@@ -37,7 +39,10 @@ _STORED_REASONING_TOKENS: Final = 32_768
 _COMPACTED_TOKENS_MAX: Final = 8_192
 _EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
 """OpenAI's limit for all inputs of one request."""
+_TOOL_UNITS: Final = {"web_search_call": "web_searches", "file_search_call": "storage_searches"}
 _COST_USD_MAX: Final = 1e6
+_SEARCH_MODEL: Final = re.compile(r"^gpt-.*-search-(?:preview|api)")
+"""Matches the chat models that search once before every response."""
 
 
 class Chat(ApiAdapter):
@@ -49,7 +54,12 @@ class Chat(ApiAdapter):
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds and enables usage reporting if it streams."""
         body = request.body
-        _inspect_generation(request, body.get("messages"))
+        _inspect_generation(request, body.get("messages"), body.get("tools"))
+        if _SEARCH_MODEL.search(request.model):
+            is_preview = "preview" in request.model
+            request.search = WebSearch(1, is_preview=is_preview, bills_results=not is_preview)
+        elif body.get("web_search_options") is not None:
+            request.unbounded = "web_search_options"
         # Local servers take -1 for "no limit".
         requested = [read_integer(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
         request.output_tokens = max(filter(None, requested), default=None)
@@ -111,6 +121,8 @@ class Chat(ApiAdapter):
             # Their reasoning tokens are in the total but not in `completion_tokens`.
             output_count = as_count(reported.get("total_tokens")) - counts["input_tokens"]
             counts["output_tokens"] = max(counts.get("output_tokens", 0), output_count)
+        if request.search is not None:
+            counts["web_searches"] = request.choices
         choices = as_objects(response.get("choices"))
         usage.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
         return usage
@@ -125,7 +137,13 @@ class Responses(ApiAdapter):
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds and collects its references to stored input."""
         body = request.body
-        _inspect_generation(request, body.get("input"))
+        search, tools = split_web_search(body.get("tools"))
+        if search is not None:
+            uses = read_integer(body, "max_tool_calls") or USES_DEFAULT
+            # Reasoning models have the usual fee with either version of the tool.
+            is_preview = "preview" in search["type"] and request.model.startswith("gpt-4")
+            request.search = WebSearch(uses, is_adjustable=self.has_limit, is_preview=is_preview)
+        _inspect_generation(request, body.get("input"), tools)
         request.output_tokens = read_integer(body, "max_output_tokens")
         conversation = body.get("conversation")
         request.conversation = as_text(as_object(conversation).get("id", conversation))
@@ -143,8 +161,11 @@ class Responses(ApiAdapter):
             add_compaction(request, as_count(entry.get("compact_threshold")))
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Sets `max_output_tokens`."""
-        return request.body | {"max_output_tokens": tokens}
+        """Sets `max_output_tokens`, and `max_tool_calls` for a web search."""
+        body = request.body | {"max_output_tokens": tokens}
+        if uses := request.searches_allowed(tokens):
+            body["max_tool_calls"] = uses
+        return body
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a token-count request, or returns None if the call uses a stored prompt."""
@@ -172,6 +193,12 @@ class Responses(ApiAdapter):
             return None
         reason = as_object(response.get("incomplete_details")).get("reason", "max_output_tokens")
         usage.hit_limit = response.get("status") == "incomplete" and reason == "max_output_tokens"
+        for item in as_objects(response.get("output")):
+            # Opening a page and finding text in it are free.
+            is_search = as_object(item.get("action")).get("type", "search") == "search"
+            if is_search and (unit := _TOOL_UNITS.get(as_text(item.get("type")))):
+                counts = usage.passes[0][1]
+                counts[unit] = counts.get(unit, 0) + 1
         output_count = usage.total("output_tokens")
         usage.stored = {
             as_text(item.get("id")): output_count for item in as_objects(response.get("output"))
@@ -216,20 +243,19 @@ class Embeddings(ApiAdapter):
         return _read_usage(request, response, "embeddings", "prompt_tokens_details")
 
 
-def _inspect_generation(request: ModelRequest, content: object) -> None:
+def _inspect_generation(request: ModelRequest, content: object, tools: object) -> None:
     body = request.body
     if body.get("background") is True:
         raise Refusal("request", "background responses are not served: their usage is not reported")
     plugins = [p.get("id") for p in as_objects(body.get("plugins")) if p.get("enabled", True)]
     for feature, is_used in {
-        "web_search_options": body.get("web_search_options") is not None,
         "multi_agent": as_object(body.get("multi_agent")).get("enabled"),
         "mcp_servers": body.get("mcp_servers"),
         "web search": "web" in plugins or request.model.endswith(":online"),
     }.items():
         if is_used:
-            raise hosted_feature_error(feature)
-    inspect_tools(request, body.get("tools"))
+            request.unbounded = feature
+    inspect_tools(request, tools)
     inspect_content(request, content)
     if as_text(body.get("service_tier")) in {"", "auto"}:
         request.open_setting = "service_tier"

@@ -1,0 +1,45 @@
+"""Bounds the searches that a provider runs for a call, and the input that their results add."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+USES_DEFAULT: Final = 10
+"""The maximum for a request that states none, if a limit needs one."""
+RESULT_TOKENS: Final = 32_000
+"""Token allowance for the results of one search. Providers state no maximum."""
+_FULL_OUTPUT_TOKENS: Final = 8_192
+"""Below this output limit, a call that is short of funds also gets fewer searches."""
+
+
+class WebSearch(NamedTuple):
+    """A request's use of the provider's web search.
+
+    Attributes:
+        uses: the most searches that the request allows.
+        is_adjustable: whether the gateway may send a maximum, and lower it.
+        is_preview: whether OpenAI's higher fee for its preview search applies.
+        bills_results: whether the model's reading of the results is billed as input.
+    """
+
+    uses: int
+    is_adjustable: bool = False
+    is_preview: bool = False
+    bills_results: bool = True
+
+    def allowed(self, output_limit: int, requested_tokens: int | None) -> int:
+        """Returns the maximum searches of a call whose output limit the gateway has set.
+
+        Tying the two together keeps a call's cost bound a function of one number.
+        """
+        if not self.is_adjustable:
+            return self.uses
+        full = min(requested_tokens or _FULL_OUTPUT_TOKENS, _FULL_OUTPUT_TOKENS)
+        return max(1, min(self.uses, self.uses * output_limit // full))
+
+    def input_tokens(self, uses: int, prompt_tokens: int, output_tokens: int) -> int:
+        """Bounds a call's total input. After each search, the model reads everything again."""
+        if not self.bills_results:
+            return prompt_tokens
+        results = RESULT_TOKENS * uses * (uses + 1) // 2
+        return prompt_tokens + uses * (prompt_tokens + output_tokens) + results

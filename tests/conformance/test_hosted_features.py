@@ -1,0 +1,31 @@
+"""Search, images, speech and compressed requests are billed; a limit rejects unbounded tools."""
+
+import pytest
+
+from conformance.job import Job
+from conformance.steps import call, chat, message, response
+
+SEARCH = response(tools=[{"type": "web_search"}], max_tool_calls=1, max_output_tokens=300)
+IMAGE = call("openai", "/images/generations", {"model": "gpt-image-1", "prompt": "A heron"})
+SPEECH = call("openai", "/audio/speech", {"model": "tts-1", "input": "Hello", "voice": "alloy"})
+CODE = response(tools=[{"type": "code_interpreter"}], max_output_tokens=300)
+
+
+@pytest.mark.extended
+def test_a_dollar_limit_serves_what_has_a_bound(mode):
+    claude_search = message(tools=[{"type": "web_search_20250305", "name": "web_search"}])
+    plan = [SEARCH, claude_search, IMAGE, SPEECH, (*chat(), "zstd"), CODE]
+    result = mode.run(Job(plan, spend_max="2USD")).verify("finished")
+    assert result.statuses == [200] * 5 + [400]
+    assert "'code_interpreter' is not served under a limit" in result.run.events("call")[-1]["text"]
+
+
+@pytest.mark.slow
+def test_an_energy_budget_serves_everything(mode):
+    assert mode.run(Job([SEARCH, IMAGE, SPEECH, CODE])).verify("finished").statuses == [200] * 4
+
+
+@pytest.mark.slow
+def test_an_energy_limit_rejects_what_it_cannot_count(mode):
+    result = mode.run(Job([SEARCH, IMAGE, CODE], energy_max="1MJ")).verify("finished")
+    assert result.statuses == [200, 400, 400]
