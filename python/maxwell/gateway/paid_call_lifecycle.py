@@ -144,12 +144,19 @@ class Call:
             if not self._is_settled:
                 self._settle_unknown(failed=True)
 
+    @property
+    def _can_estimate(self) -> bool:
+        """Whether the call can be cancelled, and its cost follows from its text and duration."""
+        parsed = self._parsed
+        has_fees = parsed.search is not None or parsed.is_media or bool(parsed.unbounded)
+        return self._upstream.stops_billing and not has_fees
+
     async def _forward(self) -> web.StreamResponse:
         while True:
             self._is_sent = False
             data = await self._body.encode()
             self._is_sent = True
-            self._output = OutputEstimate() if self._upstream.stops_billing else None
+            self._output = OutputEstimate() if self._can_estimate else None
             async with await self._upstream.send(
                 self._request, self._path, data, is_extra=self._is_probe
             ) as reply:
