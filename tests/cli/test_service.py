@@ -86,3 +86,12 @@ def test_unit_omits_secrets(
     assert "\nEnvironmentFile=/etc/maxwell.env\n" in result.out
     for name in ("MAXWELL_JOIN", "OPENAI_API_KEY", "/etc/maxwell.env"):
         assert name in result.err
+
+
+def test_unit_names_the_collector_settings_that_it_omits(
+    maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-token=hunter2")
+    result = maxwell("up", "--print-unit")
+    assert "OTEL_EXPORTER_OTLP_HEADERS" in result.err
+    assert "hunter2" not in result.out + result.err

@@ -72,6 +72,7 @@ def _print_unit(context: click.Context, *, system: bool) -> None:
 
     options = [*_settings(context.find_object(Settings)), *_explicit_arguments(context)]
     omitted = sorted(provider_variables(filter(os.environ.get, os.environ)))
+    omitted += sorted(name for name in os.environ if name.startswith("OTEL_EXPORTER_OTLP_"))
     join = cast("str | None", context.params["join"]) or ""
     has_credentials = "@" in join
     if has_credentials:
