@@ -12,7 +12,7 @@ from conformance import only
 from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
-from conformance.steps import INSPECT, PAUSE, chat, exit_with, ignore_refusal, one_cent_call
+from conformance.steps import INSPECT, PAUSE, chat, exit_with, ignore_refusal, one_cent_call, user
 from executor.sandbox import skip_without_sandbox
 from support.collector import attributes_of, collecting
 from support.program import await_true
@@ -92,6 +92,26 @@ def test_settled_and_refused_calls_are_exported(private_mode, mode_name, collect
     (request, *_), (headers, *_) = collector.requests, collector.headers
     assert attributes_of(request.resource_spans[0].resource)["service.name"] == "maxwell"
     assert headers["x-token"] == SECRET
+    assert PRIVATE not in str(collector.requests)
+
+
+@pytest.mark.extended
+@only("command")
+def test_spans_name_tools_and_follow_the_conversation(mode, collector, tmp_path):
+    tools = [{"type": "function", "function": {"name": "read", "parameters": {}}}]
+    use = {"id": "1", "type": "function", "function": {"name": "read", "arguments": PRIVATE}}
+    history = [
+        *user(PRIVATE),
+        {"role": "assistant", "tool_calls": [use]},
+        {"role": "tool", "tool_call_id": "1", "content": PRIVATE},
+    ]
+    steps = [chat(PRIVATE, tools=tools), chat(messages=history, tools=tools)]
+    job = Job(steps, environ=collector.environ)
+    run_until(lambda: len(collector.spans) >= 2, mode, job, tmp_path)
+    first, second = map(attributes_of, collector.spans)
+    assert (first["maxwell.tools"], second.get("maxwell.tools")) == (["read"], None)
+    assert first["gen_ai.conversation.id"] == second["gen_ai.conversation.id"]
+    assert second["maxwell.novelty_bits"] > 0
     assert PRIVATE not in str(collector.requests)
 
 
