@@ -1,0 +1,50 @@
+"""A node's call logs: process logs, in their own directory, with one frame per billing step."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.log_files import NOTE, FrameDecoder
+from maxwell.records.call_list import CallGap, CallMerger, ModelCall
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+CALLS_STREAM: Final = "calls"
+"""The `stream` of a log request that selects the call log, and the name of its directory."""
+CALL_LOG_BYTES_MAX: Final = 16 << 20
+"""Maximum size of an attempt's call log. Half of it holds about 8,000 calls."""
+
+_step_decoder: Final = msgspec.json.Decoder(tuple[int, ModelCall])
+
+
+def encode_step(pid: int, call: ModelCall) -> bytes:
+    """Encodes the content of a frame."""
+    return msgspec.json.encode((pid, call)) + b"\n"
+
+
+class CallLogDecoder:
+    """Decodes the frames of a job's call logs, oldest attempt first."""
+
+    def __init__(self) -> None:
+        self._frames = FrameDecoder()
+        self._merger = CallMerger()
+
+    def feed(self, data: bytes) -> Iterator[ModelCall | CallGap]:
+        """Yields the calls that `data` completes."""
+        for stream, content in self._frames.feed(data):
+            if stream == NOTE:
+                yield CallGap(content.decode(errors="replace").strip())
+                continue
+            try:
+                pid, call = _step_decoder.decode(content)
+            except (msgspec.DecodeError, UnicodeDecodeError):
+                yield CallGap("the call log is damaged")
+            else:
+                yield from self._merger.add(pid, call)
+
+    def finish(self) -> list[ModelCall]:
+        """Returns the unfinished calls."""
+        return self._merger.finish()

@@ -1,0 +1,97 @@
+"""Formats model calls as the table of `maxwell calls`."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from maxwell.observe.number_format import format_elapsed, seconds
+from maxwell.units import NS_PER_S, format_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from maxwell.records.call_list import ModelCall
+
+LABEL_WIDTH_MAX: Final = 40
+TITLES: Final = (
+    "time", "model", "tools", "in", "out", "cost", "delay", "duration", "novelty", "notes",
+)  # fmt: skip
+STREAM_WIDTHS: Final = (14, 17, 12, 7, 6, 11, 6, 8, 10, 0)
+"""Initial column widths for calls that are printed as they arrive."""
+_LEFT_JUSTIFIED: Final = frozenset({"time", "model", "tools", "notes"})
+
+
+def label(text: str) -> str:
+    r"""Escapes and shortens a name that a job or a model chose.
+
+    >>> label("a\x1b[2J\n")
+    'a\\x1b[2J\\n'
+    """
+    text = text if text.isprintable() else repr(text)[1:-1]
+    return text if len(text) <= LABEL_WIDTH_MAX else f"{text[: LABEL_WIDTH_MAX - 1]}…"
+
+
+def clock_text(unix_ns: int) -> str:
+    """Formats a time in the local time zone."""
+    try:
+        return time.strftime("%m-%d %H:%M:%S", time.localtime(unix_ns // NS_PER_S))
+    except (OverflowError, OSError, ValueError):
+        return "–"
+
+
+def call_cells(call: ModelCall) -> tuple[str, ...]:
+    """Returns a cell for each of `TITLES`."""
+    has_tokens = call.input_tokens or call.output_tokens
+    is_unpriced = not (call.cost_source or call.cost_microusd or call.failed or call.unfinished)
+    return (
+        clock_text(call.started_unix_ns)
+        if call.started_unix_ns
+        else f"+{format_elapsed(call.elapsed_ns)}",
+        label(call.model) or "–",
+        label(",".join(call.tools)) or "–",
+        f"{call.input_tokens:,}" if has_tokens else "–",
+        f"{call.output_tokens:,}" if has_tokens else "–",
+        "–" if call.refused else "unknown" if is_unpriced else format_cost(call.cost_microusd),
+        _span(call.delay_ns),
+        _span(call.duration_ns),
+        "–" if call.novelty_bits is None else f"{call.novelty_bits:,} bits",
+        ", ".join(_notes(call)),
+    )
+
+
+def _span(ns: int) -> str:
+    return seconds(ns / NS_PER_S) if ns else "–"
+
+
+def _notes(call: ModelCall) -> list[str]:
+    reason = call.reason if call.reason.isprintable() else repr(call.reason)[1:-1]
+    notes = (
+        (call.refused, f"refused: {reason or 'out of funds'}"),
+        (call.failed, f"failed (HTTP {call.status})" if call.status >= 400 else "failed"),
+        (call.unfinished, "unfinished: the cost is its reservation"),
+        (call.estimated, "estimated"),
+        (not (call.counted or call.estimated or call.unfinished), "charged its reservation"),
+        (call.truncated, "shortened"),
+        (call.looping, "loop"),
+    )
+    return [text for applies, text in notes if applies]
+
+
+class CallTable:
+    """Aligns rows. A column widens when a cell does not fit, so that rows can be streamed."""
+
+    def __init__(self, widths: Sequence[int] = (0,) * len(TITLES)) -> None:
+        self._widths = list(widths)
+
+    def fit(self, rows: Iterable[Sequence[str]]) -> None:
+        """Widens the columns to hold `rows`."""
+        for row in rows:
+            self._widths = [max(w, len(cell)) for w, cell in zip(self._widths, row, strict=True)]
+
+    def line(self, row: Sequence[str]) -> str:
+        self.fit([row])
+        return "  ".join(
+            cell.ljust(width) if title in _LEFT_JUSTIFIED else cell.rjust(width)
+            for title, cell, width in zip(TITLES, row, self._widths, strict=True)
+        ).rstrip()

@@ -1,0 +1,110 @@
+"""The list of a job's model calls, built from `model_call` events. It holds no prompt or reply."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+UNFINISHED_MAX: Final = 4_096
+"""Maximum number of reservations that wait for their settlement; more than a job can have."""
+
+
+class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field="kind"):
+    """One model API call of a job."""
+
+    number: int = 0
+    """The call's ID within its attempt; 0 if it was refused before it asked for funds."""
+    started_unix_ns: int = 0
+    """When the gateway received the request; 0 if an older version recorded the run."""
+    elapsed_ns: int = 0
+    """When the call was recorded, since the start of the run; 0 on a node."""
+    provider: str = ""
+    model: str = ""
+    operation: str = ""
+    """The kind of call, such as `chat` or `embeddings`."""
+    tools: tuple[str, ...] = ()
+    """The names of the tools that the response called."""
+    input_tokens: int = 0
+    """Input tokens, including cached tokens."""
+    cached_tokens: int = 0
+    output_tokens: int = 0
+    cost_microusd: int = 0
+    cost_source: str = ""
+    """The source of the price; empty if the model has none."""
+    energy_uj: int = 0
+    delay_ns: int = 0
+    """How long the call waited for funds."""
+    duration_ns: int = 0
+    """The time from the request to the end of the response, including the delay."""
+    conversation: int = 0
+    """The conversation's number within the attempt; 0 if the call is not part of one."""
+    novelty_bits: int | None = None
+    """The information that the request's latest step added to its conversation."""
+    looping: bool = False
+    """Whether the request continues a loop."""
+    status: int = 0
+    """The HTTP status of the provider's response; 0 if there was none."""
+    counted: bool = True
+    """Whether the provider reported usage; otherwise the cost is the full reservation."""
+    estimated: bool = False
+    """Whether the client cancelled the call, so that its output tokens are an estimate."""
+    truncated: bool = False
+    """Whether the gateway shortened the response to stay within a limit."""
+    failed: bool = False
+    refused: bool = False
+    reason: str = ""
+    """Why the gateway refused the call, unless the cause was a lack of funds."""
+    unfinished: bool = False
+    """Whether the call is in flight or was cut off by a crash. Its cost is the reservation."""
+
+
+class CallGap(msgspec.Struct, frozen=True, tag="gap", tag_field="kind"):
+    """A place in a list of calls where some may be missing."""
+
+    reason: str
+
+
+def call_of_event(fields: Mapping[str, object]) -> ModelCall:
+    """Converts the fields of a `model_call` event of any version.
+
+    Raises:
+        msgspec.ValidationError: a field has the wrong type.
+    """
+    step = fields.get("step")
+    known = {key: value for key, value in fields.items() if value is not None}
+    known |= {"looping": "loop" in known, "unfinished": step == "reserved"}
+    if step == "refused":  # The event states what the call would have needed.
+        known |= {"refused": True, "cost_microusd": 0, "energy_uj": 0}
+    return msgspec.convert(known, ModelCall, strict=False)
+
+
+class CallMerger:
+    """Merges each reservation with its settlement, so that a call is listed once, as it ends."""
+
+    def __init__(self) -> None:
+        self._unfinished: dict[int, ModelCall] = {}
+        self._attempt = 0
+
+    def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
+        """Yields the calls that are now known to have ended. `attempt` identifies the process."""
+        if attempt != self._attempt:
+            self._attempt = attempt
+            for lost in self.finish():
+                yield replace(lost, unfinished=False, failed=True, counted=False)
+        if call.unfinished:
+            self._unfinished[call.number] = call
+            if len(self._unfinished) > UNFINISHED_MAX:
+                yield self._unfinished.pop(next(iter(self._unfinished)))
+        else:
+            self._unfinished.pop(call.number, None)
+            yield call
+
+    def finish(self) -> list[ModelCall]:
+        """Removes and returns the calls that have not been settled."""
+        calls, self._unfinished = list(self._unfinished.values()), {}
+        return calls
