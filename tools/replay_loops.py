@@ -52,7 +52,7 @@ Replay: TypeAlias = "Callable[[Messages], list[CallRecord]]"
 HALVES = ("tuning", "held-out")
 REPEATS = 12
 CYCLES = {"one step": 1, "cycle of 2": 2, "cycle of 3": 3, "cycle of 5": 5}
-KINDS = (*CYCLES, "attempt counter", "bare counter", "timestamp", "uuid")
+KINDS = (*CYCLES, "attempt counter", "bare counter", "timestamp", "request uuid", "bare uuid")
 KEYS = ("role", "content", "tool_calls", "tool_call_id")
 ANSWER = b'{"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": 1}}'
 
@@ -121,8 +121,9 @@ def _vary(step: Messages, kind: str, number: int, rng: random.Random) -> None:
     elif kind == "timestamp":
         now = datetime.fromtimestamp(1_790_000_000 + number * 7 + rng.random(), UTC)
         result["content"] = f"[{now.isoformat()}] {result['content']}"
-    elif kind == "uuid":
-        result["content"] += f"\nrequest {uuid.UUID(int=rng.getrandbits(128))}"
+    elif kind.endswith("uuid"):
+        label = "request_id: " if kind == "request uuid" else ""
+        result["content"] += f"\n{label}{uuid.UUID(int=rng.getrandbits(128))}"
 
 
 def replay_in_process(messages: Messages) -> list[CallRecord]:

@@ -156,6 +156,7 @@ BATCHES = {
     "days": lambda n: ("events", {"since": f"2026-01-01T00:{n:02}:00"}, "[]"),
     "pages": lambda n: ("list", {"page": n}, f"rows {n * 10} to {n * 10 + 9}"),
     "queue": lambda n: ("pop", {}, f'{{"id": "{identifier(n)}", "state": "done"}}'),
+    "orders": lambda n: ("process_next", {}, f"Processed order {identifier(n)}"),
     "listings": lambda n: ("more", {}, " ".join(identifier(n * 9 + i) for i in range(9))),
     "progress": lambda n: ("work", {}, f"{n} of 30 done"),
 }
@@ -216,6 +217,18 @@ def test_identical_parallel_evaluations_are_separate_conversations():
         records = [job.call(body) for _ in range(20)]
         assert {record.conversation for record in records} == set(range(1, 21))
         assert not any(record.loop for record in records)
+
+
+def test_sampling_each_step_several_times_does_not_hide_a_loop():
+    job, history = Job(), list(OPENING)
+    for number in range(2 + LOOP_STEPS):
+        history += chat(f"call_{number}", *alternating(number))
+        records = [job.call({"messages": history}) for _ in range(3)]
+    assert is_runaway(records)
+
+
+def test_an_unlabelled_id_in_each_result_still_shows_a_loop():
+    assert Job().run(lambda n: ("status", {}, f"No change. {identifier(n)}"), count=9)[-1].loop
 
 
 def test_samples_of_one_prompt_with_examples_are_not_a_loop():

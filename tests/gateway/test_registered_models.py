@@ -99,6 +99,18 @@ def client(models):
         yield run.client
 
 
+def test_a_conversation_that_repeats_itself_is_a_loop(models):
+    steps = []
+    gateway = ServingGateway(Purse(KILOJOULE), on_step=steps.append)
+    gateway.transformers = describe(models)
+    step = [{"role": "assistant", "content": "Hi"}, *MESSAGES]
+    with closing(GatewayHarness(gateway, {"MAXWELL_TARIFF": "/nonexistent"})) as run:
+        create = run.openai().chat.completions.create
+        for count in range(10):
+            create(model="chat", messages=MESSAGES + step * count, max_tokens=1)
+    assert (steps[-1].call.conversation, steps[-1].call.loop.steps) == (1, 8)
+
+
 class Workers(list):
     """The worker processes that gateways have started, and the number of jobs sent to them."""
 

@@ -39,6 +39,7 @@ class Conversation:
         self.place = step.place
         self.reference = step.reference
         self.next_reference = 0
+        self.step_count = 0
         self.is_in_flight = False
         self.is_answered = False
         self._number = number
@@ -63,6 +64,7 @@ class Conversation:
         self.next_reference, self.is_answered = 0, False
         if action is None:
             return
+        self.step_count += 1
         novelty = self._recent.add(action, step.result)
         self._novelty_bits = novelty.bits
         is_rapid = novelty.is_repeat and self._clock() - self._answered_ns < WAIT_NS
@@ -153,7 +155,12 @@ class Conversations:
             for known in newest_first
             if known.place.action == previous.action and _likeness(known.place, previous)
         ]
-        return max(candidates, key=lambda known: _likeness(known.place, previous), default=None)
+        # Of several samples of one request, the first carries the history of the conversation.
+        return max(
+            candidates,
+            key=lambda c: (_likeness(c.place, previous), not c.is_in_flight, c.step_count),
+            default=None,
+        )
 
 
 def _likeness(known: Place, previous: Place) -> int:

@@ -9,7 +9,7 @@ SAMPLE_BYTES: Final = 2_048
 _EDGE_LENGTH: Final = 4_096
 """Noise is masked only this far from either end of a text, which bounds the CPU time."""
 _NOISY_IDS_MAX: Final = 3
-"""A result with more distinct IDs lists records."""
+"""A result with more IDs lists records."""
 _TIME: Final = re.compile(
     r"\d(?:\d{3}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d)?(?:[.,]\d+)?"  # Date and time.
     r"|\d?:\d\d:\d\d(?:[.,]\d+)?"  # Time of day.
@@ -20,7 +20,11 @@ _ID: Final = re.compile(
     r"(?<![0-9a-f])(?:[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|0x[0-9a-f]{12})(?![0-9a-f])",
     re.IGNORECASE | re.ASCII,
 )
-_RECORD_ID: Final = re.compile(r"""(?<![\w -])\s?["']?(?:uu)?id\\?["']?\s?[:=]""", re.IGNORECASE)
+_NOISE_LABEL: Final = re.compile(
+    r"(?:req(?:uest)?|trace|span|correlation|nonce)[ _-]?(?:id)?\W{1,6}\Z", re.IGNORECASE
+)
+"""Precedes the ID of an exchange. Any other ID may name the next record of a batch."""
+_LABEL_LENGTH_MAX: Final = 24
 _ATTEMPT: Final = re.compile(r"([Aa]ttempts?|[Rr]etry|[Rr]etries|\b[Tt]ry|nonce)(\W{1,5}|_)\d+")
 _DIGITS: Final = re.compile(r"\d+")
 _ERROR: Final = re.compile(r"\W{0,3}(?:Error\b|ERROR\b|error: |Traceback )")
@@ -52,17 +56,18 @@ def of_action(text: str) -> Fingerprint:
 
 
 def of_result(text: str) -> Fingerprint:
-    """Masks times, counts of attempts, and IDs unless they seem to name records."""
+    """Masks times, counts of attempts and the IDs of requests."""
     edges, middle = _split(text)
-    identifiers = set(_ID.findall(edges))
-    is_listing = len(identifiers) > _NOISY_IDS_MAX
-    masked = _mask(_ID.sub("#", edges) if identifiers and not is_listing else edges)
-    exact = _mask(edges) if identifiers and _RECORD_ID.search(edges) else masked
-    return _fingerprint(exact, masked, middle)._replace(is_error=bool(_ERROR.match(text)))
+    edges = _ATTEMPT.sub(r"\1", _TIME.sub("#", _ID.sub(_mask_if_noise, edges)))
+    masked, count = _ID.subn("#", edges)
+    similar = masked if count <= _NOISY_IDS_MAX else edges
+    return _fingerprint(edges, similar, middle)._replace(is_error=bool(_ERROR.match(text)))
 
 
-def _mask(text: str) -> str:
-    return _ATTEMPT.sub(r"\1", _TIME.sub("#", text))
+def _mask_if_noise(found: re.Match[str]) -> str:
+    start = found.start()
+    label = _NOISE_LABEL.search(found.string, max(0, start - _LABEL_LENGTH_MAX), start)
+    return "#" if label else found[0]
 
 
 def _split(text: str) -> tuple[str, str]:
