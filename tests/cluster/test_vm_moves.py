@@ -55,7 +55,7 @@ class Counter:
     def steps_on(self, member: Member) -> list[tuple[str, int]]:
         """Returns the run ID and number of each step in a node's log files."""
         text = b""
-        for path in (member.state / "logs").glob("*"):
+        for path in (member.state / "logs").glob("*.log*"):
             reader = LogReader(path, LogFormat(1, as_text=True))
             text += b"".join(iter(reader.read, None))
             reader.close()

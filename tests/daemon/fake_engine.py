@@ -21,6 +21,7 @@ from pathlib import Path
 import msgspec
 
 from maxwell.api import models as api
+from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.daily_usage import Used
 from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
@@ -81,6 +82,7 @@ class FakeEngine:
     def __init__(self, link: socket.socket, folder: Path) -> None:
         self.link = RpcChannel(link, messages.RpcRequest)
         self.logs = LogWriter(folder)
+        self.calls = LogWriter(folder / CALLS_STREAM)
         self._pids = count(1)
         self.reset()
         self._calls: list[Callable[[], object]] = []

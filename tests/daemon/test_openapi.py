@@ -12,8 +12,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import ApiFixture, Client
 from maxwell.api import models as api
+from maxwell.api.call_log import encode_step
+from maxwell.api.log_files import STDOUT
 from maxwell.daemon.http.routes import ROUTES
 from maxwell.daemon.rpc.messages import Sampled
+from maxwell.records.call_list import ModelCall
 
 BODIES = {
     "submit": {"process": {"name": "new", "module": "x.wasm"}},
@@ -44,8 +47,11 @@ class OpenApiDocument:
 
 def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None:
     spec = OpenApiDocument(client)
-    served.engine.add("a")
+    job = served.engine.add("a")
     served.engine.write("a", b"text\n")
+    served.engine.calls.write(
+        job.pid, STDOUT, encode_step(job.pid, ModelCall(model="m", tools=("t",)))
+    )
     operations = {
         operation["operationId"]: (method, path, operation)
         for path, methods in spec.document["paths"].items()
@@ -77,6 +83,8 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
         forms = operation["responses"][str(response.status)].get("content", {None: {}})
         kind = response.headers["content-type"]
         assert kind in forms, name
+        if name == "calls":
+            assert content.count(b"\n") == 1
         if "schema" in forms[kind]:
             spec.check(forms[kind]["schema"], content)
 

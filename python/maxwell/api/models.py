@@ -154,7 +154,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     directory_id: str = ""
     """Identifies the uploaded working directory, from which results can be downloaded."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
-    """Set if this record describes a batch. Its energy and credits total the exited attempts."""
+    """Set if this record describes a batch. Its energy, credits and models total its jobs."""
 
     def __post_init__(self) -> None:
         if self.outcome is not None and self.cause is None:

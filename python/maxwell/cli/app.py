@@ -64,6 +64,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.top", "Monitor and control processes interactively."
         ),
         "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
+        "calls": Subcommand("maxwell.cli.commands.calls", "List the model calls of a process."),
         "why": Subcommand(
             "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
         ),

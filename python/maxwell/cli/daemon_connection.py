@@ -34,7 +34,9 @@ def complete_node_process(
     del param
     try:
         with connect(context.params.get("node")) as node:
-            listed = node.processes(ended=context.info_name in ("logs", "ps", "why", "wait"))
+            listed = node.processes(
+                ended=context.info_name in ("calls", "logs", "ps", "why", "wait")
+            )
     except MaxwellError:
         return []
     return [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import warnings
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
 
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.call_list import ModelCall
 
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
@@ -304,6 +306,22 @@ class AsyncProcess(Handle):
                 yield line
         for line in decoder.finish():
             yield line
+
+    async def calls(
+        self, *, follow: bool = False, on_gap: Callable[[str], object] = warnings.warn
+    ) -> AsyncIterator[ModelCall]:
+        """Yields the job's model calls, across restarts, in the order in which they ended.
+
+        Args:
+            follow: whether to wait for further calls until the job exits.
+            on_gap: receives a message wherever calls are no longer retained or their node is down.
+        """
+        from maxwell.client.call_decoder import CallDecoder
+
+        decoder = CallDecoder(on_gap)
+        async for data in self._chunks(requests.calls_path(self.name, follow=follow)):
+            for call in decoder.feed(data):
+                yield call
 
     async def output(
         self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False

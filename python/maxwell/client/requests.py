@@ -208,6 +208,10 @@ def logs_path(
     return process_path(name, f"/logs?{query}" if query else "/logs")
 
 
+def calls_path(name: str, *, follow: bool) -> str:
+    return process_path(name, "/calls?follow=1" if follow else "/calls")
+
+
 def communicate_path(status: Process) -> str:
     """Returns the URL path from which `communicate` reads a job's log.
 

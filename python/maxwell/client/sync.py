@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import select
 import socket
+import warnings
 from contextlib import contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.call_list import ModelCall
 
 T = TypeVar("T")
 RESPONSE_TIMEOUT_S: Final = 30.0
@@ -328,6 +330,21 @@ class SyncProcess(Handle):
         for data in self._chunks(path):
             yield from decoder.feed(data)
         yield from decoder.finish()
+
+    def calls(
+        self, *, follow: bool = False, on_gap: Callable[[str], object] = warnings.warn
+    ) -> Iterator[ModelCall]:
+        """Yields the job's model calls, across restarts, in the order in which they ended.
+
+        Args:
+            follow: whether to wait for further calls until the job exits.
+            on_gap: receives a message wherever calls are no longer retained or their node is down.
+        """
+        from maxwell.client.call_decoder import CallDecoder
+
+        decoder = CallDecoder(on_gap)
+        for data in self._chunks(requests.calls_path(self.name, follow=follow)):
+            yield from decoder.feed(data)
 
     def output(
         self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False

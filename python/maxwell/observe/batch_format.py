@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -27,8 +28,16 @@ def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
         ),
         Column(title="age", cells=[seconds(b.age_ms / 1_000) for b in batches], rank=3),
         Column(title="energy", cells=[joules(b.energy_uj) for b in batches], rank=1),
+        *cost_columns(batches),
     ]
     return plain_lines(columns, width)
+
+
+def cost_columns(processes: Sequence[Process]) -> list[Column]:
+    """Returns a column with the cost of model calls, or no column if they have cost nothing."""
+    costs = [sum(model.cost_microusd for model in process.models) for process in processes]
+    cells = [format_cost(cost) if cost else "–" for cost in costs]
+    return [Column(title="cost", cells=cells, rank=0)] if any(costs) else []
 
 
 def batch_summary(status: Process) -> str:

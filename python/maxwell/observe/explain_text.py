@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table
+from maxwell.observe.dollar_breakdown import breakdown_sections
 from maxwell.observe.number_format import curve, format_elapsed, joules, price, share
 from maxwell.observe.process_tables import outcome_style
 from maxwell.observe.status_text import outcome_label, shown_reason, state_label
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.text import Text
 
+    from maxwell.observe.dollar_breakdown import DollarBreakdown
     from maxwell.observe.event_log_replay import Sample
     from maxwell.observe.exit_explanation import Cost, Explanation
 
@@ -32,7 +34,9 @@ COST_LABELS: Final = {
 """Display labels for the cost categories whose JSON names are unclear."""
 
 
-def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
+def explanation_view(
+    explanation: Explanation, *, width: int, dollars: DollarBreakdown | None = None
+) -> RenderableType:
     """Renders an explanation for a terminal of `width` columns."""
     from rich.console import Group
     from rich.padding import Padding
@@ -59,6 +63,9 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
 
     section("rule", [Text(explanation.rule)])
     section("what happened", [Text(text) for text in explanation.what_happened])
+    if dollars is not None:
+        for title, lines in breakdown_sections(dollars, width - 2).items():
+            section(title, map(Text, lines))
     section(f"balance over {_span(explanation)}", _curve(explanation, width))
     section("cost breakdown", [_costs(explanation.costs, width)] if explanation.costs else [])
     section(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
-from maxwell.observe.batch_format import batch_lines, batch_summary
+from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, price, seconds, share, watts
 from maxwell.observe.status_text import exit_text, outcome_label, state_label
@@ -35,6 +35,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
         Column(title="age", cells=[seconds(p.age_ms / 1_000) for p in processes], rank=2),
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
+        *cost_columns(processes),
         Column(
             title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
         ),

@@ -19,7 +19,9 @@ from maxwell.records.run_directory import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
 
 if TYPE_CHECKING:
+    from maxwell.api.models import Process
     from maxwell.client.sync import SyncProcess
+    from maxwell.observe.dollar_breakdown import DollarBreakdown
 
 HINT_RUNS_MAX: Final = 8
 """Maximum number of recent runs listed in a hint."""
@@ -74,15 +76,12 @@ def command(
     """Explain why a process exited, or show its current status.
 
     Shows the outcome and its cause, the balance over time, a cost breakdown, recent bids and
-    prices, and changes that would let the process run longer.
+    prices, and changes that would let the process run longer. For a process that calls models,
+    also shows dollars over time, by model and by tool.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
-        text = daemon_process.why()
-        if json:
-            print_json({"process": daemon_process.info(), "why": text})
-        else:
-            click.echo("\n".join(map(str.rstrip, printable(text).rstrip().split("\n"))))
+        _explain_job(daemon_process, json=json)
         return 0
     from maxwell.observe.exit_explanation import (
         explain_process,
@@ -93,6 +92,7 @@ def command(
     from maxwell.observe.explain_text import explanation_view
     from maxwell.observe.report import Report
 
+    dollars = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:
         from maxwell.observe.exited_process_replay import load_exited_process
@@ -107,19 +107,55 @@ def command(
             print_note(
                 f"{run_dir.path}: no report found; the run was killed or is still in progress"
             )
-            explanation = explain_unfinished(run_dir.events, process)
+            explanation, has_calls = explain_unfinished(run_dir.events, process), True
         else:
-            explanation = explain_process(Report.load(run_dir.path), process)
+            report = Report.load(run_dir.path)
+            explanation = explain_process(report, process)
+            has_calls = bool(report.process(process).models) and not explanation.log_gap
+        if has_calls:
+            from maxwell.observe.dollar_breakdown import break_down
+            from maxwell.observe.saved_calls import read_calls
+
+            dollars = break_down(read_calls([run_dir.events], process))
     if explanation.log_gap:
         print_warning(explanation.log_gap)
     if json:
         import msgspec
 
-        data = msgspec.json.encode(explanation_json(explanation))
-        click.echo(msgspec.json.format(data, indent=2).decode())
+        from maxwell.records.json_integers import to_json
+
+        extra = {} if dollars is None else {"dollars": to_json(msgspec.to_builtins(dollars))}
+        print_json(explanation_json(explanation) | extra)
     else:
-        print_data(explanation_view(explanation, width=stdout_console().width))
+        print_data(explanation_view(explanation, width=stdout_console().width, dollars=dollars))
     return 0
+
+
+def _explain_job(job: SyncProcess, *, json: bool) -> None:
+    text, status = job.why(), job.info()
+    dollars = _dollars_of_job(job, status) if status.models and not status.batch else None
+    if json:
+        extra = {} if dollars is None else {"dollars": dollars}
+        print_json({"process": status, "why": text, **extra})
+        return
+    lines = printable(text).rstrip().split("\n")
+    if dollars is not None:
+        from maxwell.observe.dollar_breakdown import breakdown_sections
+
+        for title, body in breakdown_sections(dollars, stdout_console().width - 2).items():
+            lines += ["", title, *(f"  {line}" for line in body)]
+    click.echo("\n".join(map(str.rstrip, lines)))
+
+
+def _dollars_of_job(job: SyncProcess, status: Process) -> DollarBreakdown | None:
+    from maxwell.observe.dollar_breakdown import break_down
+
+    try:
+        calls = job.calls(on_gap=print_warning)
+        return break_down(call for call in calls if status.outcome or not call.unfinished)
+    except MaxwellError as error:  # For example, the node runs an older version.
+        print_warning(f"failed to list the model calls: {error.message}")
+        return None
 
 
 def _explain_trial(run_dir: RunDirectory, name: str, *, json: bool) -> None:

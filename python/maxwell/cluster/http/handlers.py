@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from maxwell.api import models as api
+from maxwell.api.batch_totals import with_batch_totals
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
     describe_funding_wait,
@@ -28,6 +29,7 @@ from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES
+from maxwell.config.batches import split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
@@ -207,7 +209,17 @@ class ClusterHandlers(LocalHandlers):
             if is_wanted and row.name not in shown:
                 found.append(process_of(row, is_lost=self._locator.is_lost(row)))
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
-        return json_response(found)
+        return json_response(with_batch_totals(found, remote_only=True))
+
+    async def _spread_batch(self, request: Request) -> api.Process | None:
+        """Returns the requested batch if it has active cluster jobs, with their usage added."""
+        name: str = request.path_params["name"]
+        active = (row.name for row in self._member.jobs.values() if row.state != "ended")
+        if REQUEST_GRANT.get() or not any(split_member_name(job)[0] == name for job in active):
+            return None
+        response = await self.processes(Request({**request.scope, "query_string": b""}))
+        listed = _process_list_decoder.decode(response.body)
+        return next((p for p in listed if p.name == name and p.batch), None)
 
     def _with_job_details(self, process: api.Process, node: str) -> api.Process:
         """Adds the node name to a process status. For a job, also adds account and warnings."""
@@ -248,6 +260,8 @@ class ClusterHandlers(LocalHandlers):
         """Returns the status of a process on any node."""
         row = await self._locator.remote_job(request)
         if row is None:
+            if (batch := await self._spread_batch(request)) is not None:
+                return json_response(batch)
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
             return json_response(process_of(row, is_lost=self._locator.is_lost(row)))
@@ -290,6 +304,11 @@ class ClusterHandlers(LocalHandlers):
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""
         row = await self._locator.remote_job(request)
+        if row is None and (batch := await self._spread_batch(request)) is not None:
+            from maxwell.observe.process_list_format import bill_text, exit_status_text
+
+            text = f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
+            return Response(text, media_type="text/plain")
         if row is None:
             return await self._locator.route_to_owner(request, super().why)
         is_lost = self._locator.is_lost(row)

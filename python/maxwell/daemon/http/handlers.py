@@ -23,6 +23,7 @@ from maxwell.daemon.http.grant_auth import (
     read_grant_terms,
     restrict_tenant,
 )
+from maxwell.daemon.http.job_calls import calls_response
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
@@ -154,6 +155,9 @@ class Handlers:
             source.close()
             raise
         return ClosingStreamingResponse(chunks, query.media_type, source.close)
+
+    async def calls(self, request: Request) -> Response:
+        return await calls_response(request, self.logs)
 
     async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
         watch = await self._engine.watch(name)

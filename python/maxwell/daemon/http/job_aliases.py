@@ -46,7 +46,7 @@ class JobAliasMiddleware:
             send = short_names.with_short_names(send, partial(self._shorten_list, {**scope}))
         elif path == f"{api.API}/events":
             send = short_names.with_short_names(send, short_names.shorten_event)
-        elif match and match[2] not in ("/logs", "/why"):
+        elif match and match[2] not in ("/calls", "/logs", "/why"):
             send = short_names.with_short_names(send, short_names.shorten_status)
         if match is None:
             await self._app(scope, receive, send)

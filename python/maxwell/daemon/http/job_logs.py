@@ -6,6 +6,7 @@ from collections import deque
 from contextlib import aclosing
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import log_path
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import LOGS_TYPE
@@ -58,6 +59,7 @@ class LogQuery:
     def __init__(self, parameters: Mapping[str, str]) -> None:
         query = Query(_ROUTE, parameters)
         self.format = LogFormat(STREAMS.get(query.string("stream") or ""), query.flag("text"))
+        self.is_calls = query.string("stream") == CALLS_STREAM
         self.media_type = TEXT_TYPE if self.format.as_text else LOGS_TYPE
         self.start, self.follow = query.number("from"), query.flag("follow")
         self.previous, self.all = query.flag("previous"), query.flag("all")
@@ -93,7 +95,7 @@ async def stream_logs(
     while True:
         last_number = source.restarts() + len(source.current())
         for number, attempt in enumerate(attempts, last_number - len(attempts) + 1):
-            if not is_first and (note := query.format.note(f"restarted: attempt {number}")):
+            if note := _attempt_note(query, number, is_first=is_first):
                 yield note
             async with aclosing(source.read(attempt, query.start if is_first else 0)) as chunks:
                 async for chunk in chunks:
@@ -103,6 +105,15 @@ async def stream_logs(
             return
         attempts = [a for a in source.earlier() + source.current() if a not in seen]
         seen.extend(attempts)
+
+
+def _attempt_note(query: LogQuery, number: int, *, is_first: bool) -> bytes:
+    """Returns the message that precedes an attempt. A call log has messages only about gaps."""
+    if not query.is_calls:
+        return b"" if is_first else query.format.note(f"restarted: attempt {number}")
+    if is_first and query.all and number > 1:
+        return query.format.note(f"attempts before attempt {number} are not retained")
+    return b""
 
 
 class LocalLogs:
@@ -116,7 +127,8 @@ class LocalLogs:
         query: LogQuery,
         throttle: LogFollowThrottle,
     ) -> None:
-        self._engine, self._watch, self._directory = engine, watch, directory
+        self._engine, self._watch = engine, watch
+        self._directory = directory / CALLS_STREAM if query.is_calls else directory
         self._query, self._throttle = query, throttle
 
     def earlier(self) -> list[Attempt]:

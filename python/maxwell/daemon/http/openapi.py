@@ -14,6 +14,7 @@ from maxwell.api import daily_usage
 from maxwell.api import models as api
 from maxwell.daemon.http.responses import JSON_TYPE
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
+from maxwell.records import call_list
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     for name, schema in components.items():
-        module = daily_usage if hasattr(daily_usage, name) else api
+        module = next((m for m in (daily_usage, call_list) if hasattr(m, name)), api)
         for record in getattr(module, name).__mro__:
             if record.__module__ == module.__name__:
                 _describe_fields(schema["properties"], record)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import AccountDay
+from maxwell.records.call_list import CallGap, ModelCall
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -117,8 +118,22 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter("pid", "Return only the attempt with this process ID", "integer"),
             Parameter("from", "Offset in the first attempt's output, in bytes", "integer"),
             Parameter("text", "Return plain text instead of frames"),
-            Parameter("stream", "Return only this output stream", "string", ("stdout", "stderr")),
+            Parameter(
+                "stream",
+                "Return only this output stream; nodes use `calls` to read each other's call logs",
+                "string",
+                ("stdout", "stderr", "calls"),
+            ),
         ),
+        error_statuses=(400, 404),
+    ),
+    Route(
+        "calls",
+        "GET",
+        f"{_PROCESS_PATH}/calls",
+        "List the model calls of a job's retained attempts, in the order in which they ended",
+        JsonLines((ModelCall, CallGap)),
+        parameters=(Parameter("follow", "Stream calls, across restarts, until the job exits"),),
         error_statuses=(400, 404),
     ),
     Route(

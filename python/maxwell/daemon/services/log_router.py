@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import logging
+import time
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
+from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_step
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.engine.core.journal import Journal
 from maxwell.grants.job_names import unqualified_name
+from maxwell.records.call_list import call_of_event
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from maxwell.daemon.rpc.channel import RpcChannel
@@ -34,6 +39,7 @@ class DaemonJournal(Journal):
         retention: retention policy for the logs of exited processes.
 
     Attributes:
+        calls: the logs of the processes' model calls.
         vm_progress: the latest step of a VM's preparation.
     """
 
@@ -48,6 +54,7 @@ class DaemonJournal(Journal):
     ) -> None:
         super().__init__(None, None, None, on_measure=on_measure)
         self.logs = LogWriter(directory, retention)
+        self.calls = LogWriter(directory / CALLS_STREAM, retention, bytes_max=CALL_LOG_BYTES_MAX)
         self.receipts = self._audit_log = records
         self.vm_progress = ""
         self.on_progress = self._log_progress
@@ -59,11 +66,26 @@ class DaemonJournal(Journal):
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes an event to the audit log with a wall-clock timestamp."""
         process = fields.get("process")
+        if name == "model_call":
+            self._log_call(t_ns, str(process), fields)
         if isinstance(process, str) and (short := unqualified_name(process)) != process:
             fields |= {"process": short, "qualified_name": process}
         super().event(name, t_ns, **fields)
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
+
+    def _log_call(self, t_ns: int, process: str, fields: Mapping[str, object]) -> None:
+        """Appends a billing step to a process's call log and notifies the API process."""
+        entry = None if self._process_table is None else self._process_table.by_name.get(process)
+        if entry is None:
+            return
+        call = call_of_event(fields)
+        call = replace(call, started_unix_ns=call.started_unix_ns or time.time_ns())
+        length = self.calls.write(entry.number, STDOUT, encode_step(entry.number, call))
+        if length is None:
+            self.warn(t_ns, f"{process}: {self.calls.write_errors[entry.number]}")
+        elif not call.unfinished:
+            self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
 
     def _log_progress(self, text: str) -> None:
         self.vm_progress = text
@@ -90,6 +112,8 @@ class DaemonJournal(Journal):
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None:
             self.logs.end(entry.number)
+            self.calls.end(entry.number)
+            self.calls.forget(entry.number)
 
     def warn(self, t_ns: int, text: str) -> None:
         """Logs a warning unless it duplicates a recent one."""

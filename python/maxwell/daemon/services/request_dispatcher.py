@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.daily_usage import Used
 from maxwell.daemon.rpc import messages, reward_messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
@@ -47,6 +48,7 @@ from maxwell.errors import (
     choices_hint,
     near_miss,
 )
+from maxwell.grants.job_names import unqualified_name
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
@@ -191,6 +193,7 @@ class RequestDispatcher:
             resources=self._resources,
             checkpoints=state / CHECKPOINTS_DIR,
             logs=journal.logs,
+            call_logs=journal.calls,
             exited_names=self._exited_by_name,
             release_name=self._release_name,
             publish=self._publish_event,
@@ -309,7 +312,8 @@ class RequestDispatcher:
         interval_s = max(SAMPLE_INTERVAL_S, len(self._engine.processes.current) / SAMPLED_PER_S_MAX)
         if self._has_subscribers and time.monotonic() - self._sampled_s >= interval_s:
             self._sampled_s = time.monotonic()
-            processes = self._active_statuses() + self.batches.statuses(include_finished=False)
+            batches = self.batches.statuses(include_finished=False)
+            processes = with_batch_totals(self._active_statuses() + batches)
             self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
@@ -358,7 +362,8 @@ class RequestDispatcher:
                 history = self._exited.values() if include_exited else ()
                 exited = [one.process for one in history if one.process.name.startswith(prefix)]
                 batches = self.batches.statuses(include_finished=include_exited)
-                return messages.ProcessList(batches + exited + self._active_statuses(prefix))
+                listed = batches + exited + self._active_statuses(prefix)
+                return messages.ProcessList(with_batch_totals(listed))
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
@@ -468,7 +473,7 @@ class RequestDispatcher:
         entry = self._engine.processes.by_name.get(name)
         if entry is not None:
             return process_status(self._engine.refresh(entry))
-        if (batch := self.batches.find(name)) is not None:
+        if (batch := self._find_batch(name)) is not None:
             return batch
         self.batches.check_is_process(name)
         number = self._exited_by_name.get(name)
@@ -477,8 +482,13 @@ class RequestDispatcher:
         assert number is not None
         return self._exited[number].process
 
+    def _find_batch(self, name: str) -> api.Process | None:
+        if (batch := self.batches.find(name)) is None:
+            return None
+        return with_batch_totals([batch, *self._active_statuses(unqualified_name(name))])[0]
+
     def _explain(self, name: str, *, bill: bool) -> str:
-        if (batch := self.batches.find(name)) is not None:
+        if (batch := self._find_batch(name)) is not None:
             from maxwell.observe.process_list_format import bill_text, exit_status_text
 
             waiting = self.batches.waiting_job(name)

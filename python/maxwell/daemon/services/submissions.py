@@ -98,6 +98,7 @@ class SubmissionManager:
         resources: loads the rewards and models that submissions define.
         checkpoints: the directory of VM checkpoints.
         logs: the processes' logs.
+        call_logs: the logs of their model calls.
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
         publish: publishes a process event.
@@ -116,6 +117,7 @@ class SubmissionManager:
         resources: FleetResources,
         checkpoints: Path,
         logs: LogWriter,
+        call_logs: LogWriter,
         exited_names: Container[str],
         release_name: Callable[[str], None],
         publish: Callable[[What, ProcessEntry], None],
@@ -130,6 +132,7 @@ class SubmissionManager:
         self._resources = resources
         self._checkpoints = checkpoints
         self._logs = logs
+        self._call_logs = call_logs
         self._exited_names = exited_names
         self._release_name = release_name
         self._publish = publish
@@ -419,6 +422,7 @@ class SubmissionManager:
         if row.continuation is not None:
             continue_vm(entry, row.continuation, self._checkpoints)
             self._logs.continue_log(previous_number, entry.number)
+            self._call_logs.continue_log(previous_number, entry.number)
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)
         if pid is not None:

@@ -13,6 +13,7 @@ from maxwell.api.models import BatchProgress, Process
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.model_bill import Bill, ModelBill
 
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
@@ -49,6 +50,8 @@ class BatchCursor(msgspec.Struct):
     cancellation: Cancellation | None = None
     warnings: list[str] = []
     omitted_warnings: int = 0
+    models: tuple[ModelBill, ...] = ()
+    """The model calls of the jobs that will not restart."""
 
     def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
         """Records a job's warnings, except for those that the batch already reports."""
@@ -70,6 +73,8 @@ class BatchCursor(msgspec.Struct):
         """Frees the slot of a job that will not restart. A job without a status has failed."""
         self.active.remove(index)
         self.used_uj += 0 if exited is None else exited.used_uj
+        if exited is not None and exited.models:
+            self.models = tuple(Bill((*self.models, *exited.models)).models())
         if exited is not None and exited.outcome == "finished" and not exited.exit_code:
             self.succeeded += 1
             return
@@ -104,6 +109,7 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         earned_credits=cursor.earned_credits,
         energy_uj=cursor.energy_uj,
         used_uj=cursor.used_uj,
+        models=cursor.models,
         power_mw=0,
         bid_ppm=0,
         price_ppm=0,

@@ -1,0 +1,146 @@
+"""`maxwell calls`, `why` and `ps` show where a job's dollars went."""
+
+import asyncio
+import json
+import shutil
+import signal
+
+import pytest
+
+from cluster.nodes import cluster
+from conformance import only, steps
+from conformance.deployment import cli, output_of
+from conformance.job import Job
+from conformance.modes import DAEMON_MODES, Mode
+from conformance.steps import one_cent_call
+from daemon.browser import open_page
+from maxwell import MaxwellError, connect_sync
+from maxwell.api.state_dir import read_connection_info
+from support.program import await_true
+
+
+def source(mode, run):
+    """In a cluster, selects a node that does not run the job."""
+    if hasattr(mode, "home"):
+        return ("--node", mode.home.state)
+    return ("--run", run.directory.with_suffix(".run"))
+
+
+def calls(mode, run, *flags):
+    done = cli("calls", run.name, "--json", *source(mode, run), *flags)
+    assert (done.code, done.err) == (0, "")
+    return [json.loads(line) for line in done.out.splitlines()]
+
+
+def test_calls_match_the_invoice(mode, mode_name):
+    result = mode.run(Job([one_cent_call()] * 4, spend_max="0.025USD"))
+    run, where = result.run, source(mode, result.run)
+    *served, refused = listed = calls(mode, run)
+    assert [call["cost_microusd"] for call in served] == [
+        line.cost_microusd for line in result.invoice.lines
+    ]
+    assert (refused["refused"], refused["cost_microusd"]) == (True, 0)
+    assert all(call["started_unix_ns"] and call["model"] == "gpt-4o" for call in listed)
+
+    header, *rows = output_of("calls", run.name, *where).splitlines()
+    assert header.split()[:3] == ["time", "model", "tools"]
+    assert "0.01 USD" in rows[0]
+    assert "shortened" in rows[-2]
+    assert rows[-1].endswith("refused: out of funds")
+
+    assert "dollars by model\n  gpt-4o  3 calls" in output_of("why", run.name, *where)
+    dollars = json.loads(output_of("why", run.name, "--json", *where))["dollars"]
+    assert int(dollars["over_time"][-1]["cost_microusd"]) == result.invoice.total_microusd
+    if mode_name in DAEMON_MODES:
+        assert calls(mode, run, "--follow") == listed
+        assert "USD" in output_of("ps", run.name, *where)
+    else:
+        assert "--follow requires" in cli("calls", run.name, "--follow", *where).err
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_following_spans_restarts(mode):
+    first = [one_cent_call(), steps.PAUSE, one_cent_call(), steps.exit_with(1)]
+    run = mode.start(Job([one_cent_call()], [first], spend_max="1USD", restart="on-failure"))
+    run.await_pause()
+    with connect_sync(mode.home.state) as node:
+        followed = node.process(run.name).calls(follow=True, on_gap=pytest.fail)
+        assert next(followed).cost_microusd == 10_000
+        run.resume()
+        assert [call.cost_microusd for call in followed] == [10_000] * 2
+    mode.wait(run)
+    assert len(calls(mode, run)) == 3
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_calls_survive_a_crash_of_the_node(mode_name, private_mode):
+    mode = private_mode()
+    first = [one_cent_call(), one_cent_call(hold=True), steps.PAUSE]
+    run = mode.start(Job([one_cent_call()], [first], spend_max="1USD", restart="on-failure"))
+    await_true("the provider has billed both calls", lambda: len(run.invoice.lines) == 2)
+    mode.worker.restart(signal.SIGKILL)
+    mode.wait(run)
+    assert [call["counted"] for call in calls(mode, run)] == [True, False, True]
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_tenants_see_only_their_own_calls(mode):
+    run = mode.run(Job([one_cent_call()], spend_max="1USD")).run
+    mode.home.request("account", "new", "callers", "--funds", "100J")
+    token = mode.home.request("grant", "new", "20J", "--account", "callers", "--for", "eve")
+    for daemon in mode.deployment.daemons:
+        tenant = connect_sync(daemon.state, grant=token.strip())
+        with tenant, pytest.raises(MaxwellError, match="not found"):
+            list(tenant.process(run.name).calls())
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_batch_totals_include_running_jobs(mode):
+    run = mode.prepare(Job([one_cent_call(), steps.sleep(600)], spend_max="1USD"))
+    where = source(mode, run)
+    assert mode._submit(run, "--count", "2", "--parallel", "2").code == 0
+
+    def batch_costs():
+        listings = (output_of("ps", "--json", *names, *where) for names in ([], [run.name]))
+        batches = (p for text in listings for p in json.loads(text) if p["name"] == run.name)
+        return [sum(model["cost_microusd"] for model in batch["models"]) for batch in batches]
+
+    await_true("both jobs are billed", lambda: batch_costs() == [20_000] * 2)
+    assert "model calls cost 0.02 USD" in mode.why(run)
+    mode.home.request("kill", run.name)
+    cli("wait", run.name, *where)
+    assert json.loads(output_of("ps", "--json", run.name, *where))[0]["models"][0]["calls"] == 2
+
+
+@pytest.mark.slow
+def test_web_ui_shows_dollars_by_model_and_tool(tmp_path, provider):
+    program = shutil.which("chromium")
+    if program is None:
+        pytest.skip("no chromium")
+    tools = {"model": "<b>m</b>", "tools": ["<i>", "b"], "cost_microusd": 400_000}
+    tools |= {"started_unix_ns": 0, "duration_ns": 0}
+
+    def rows(name):
+        return f"[...document.querySelectorAll('#{name} tr')].map(row => row.textContent)"
+
+    async def check(url):
+        async with open_page(program, tmp_path, url) as page:
+            await page.wait_until("document.querySelector('#gone .link') !== null")
+            await page.run("document.querySelector('#gone .link').click()")
+            await page.wait_until(f"{rows('by-model')}[0] === 'gpt-4o$0.02'")
+            await page.run(f"spending.add({json.dumps(tools)}); spending.paint()")
+            assert await page.run(rows("by-tool")) == ["<i>$0.20", "b$0.20", "(no tool)$0.02"]
+            assert page.console_errors == []
+
+    with cluster(tmp_path, "a", has_page=True) as (a,):
+        run = Mode(tmp_path, provider).prepare(
+            Job([one_cent_call()] * 2, funds=None, spend_max="1USD")
+        )
+        flags = ("--node", a.state, "--wait", *run.job.flags(), *run.target)
+        output_of("submit", *flags, cwd=run.directory, environ=run.environ)
+        connection = read_connection_info(a.state)
+        asyncio.run(check(f"{connection.url}?token={connection.token}"))
