@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-import select
 import threading
 import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from maxwell.util.fdio import wait_readable
 from support.program import HANG_S
 
-PRICES = {"gpt-5": (1.25, 10), "claude-sonnet-4-6": (3, 15)}
+PRICES = {"gpt-5": (1.25, 10), "claude-sonnet-4-6": (3, 15), "next-model": (5, 25)}
 """List prices in micro-dollars per input and output token."""
 CACHED_TOKENS = 50_000
 REASONING_TOKENS_PER_S = 100
@@ -64,7 +64,7 @@ class Handler(BaseHTTPRequestHandler):
             usage = {"prompt_tokens": self.input_tokens, "completion_tokens": tokens}
             self._event(choices=[], usage=usage, service_tier="default")
         else:
-            select.select([self.connection], [], [], HANG_S)
+            wait_readable(self.connection, timeout_s=HANG_S)
             # Capped, so that a stalled test thread does not inflate the invoice.
             elapsed_s = min(1, time.monotonic() - started)
             self._bill(min(tokens, 1 + int(elapsed_s * REASONING_TOKENS_PER_S)))
