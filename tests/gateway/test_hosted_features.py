@@ -1,8 +1,16 @@
 """Web search, images and speech are billed as invoiced, within their reservations."""
 
+import io
+import random
+import wave
+from contextlib import suppress
+
 import openai
 import pytest
 
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_request import parse_form_request
+from maxwell.gateway.protocols.openai_media import Images, Transcription
 from support.provider.media_api import AUDIO, IMAGE_TOKENS
 
 from .session import session
@@ -112,3 +120,54 @@ def test_speech_is_billed():
     assert billed[:2] == invoiced[:2]
     assert billed[2] >= invoiced[2]
     assert [record.counted for record in s.records()] == [True, True, False]
+
+
+def test_uploads_are_billed():
+    recording = io.BytesIO()
+    with wave.open(recording, "wb") as file:
+        file.setparams((1, 2, 8_000, 0, "NONE", ""))
+        file.writeframes(bytes(16_000 * 200))
+    with session(5_000_000) as s:
+        client = s.run.openai()
+        image = ("héron.png", b"\x89PNG\r\n--\r\n\r\n")
+        client.images.edit(model="gpt-image-1", image=image, prompt="Add a fish", n=2)
+        transcribe, audio = client.audio.transcriptions.create, ("a.wav", recording.getvalue())
+        assert transcribe(model="whisper-1", file=audio).text == "Hi"
+        transcribe(model="whisper-1", file=("a.mp3", b"x" * 32_000))
+        transcribe(model="gpt-4o-transcribe", file=audio)
+        list(transcribe(model="gpt-4o-transcribe", file=audio, stream=True))
+    assert_exact(s)
+    reserved = [step.amount.cost_microusd for step in s.steps if step.step == "reserved"]
+    assert reserved[1] < 1.5 * s.invoice.lines[1].cost_microusd
+
+
+def form(*fields):
+    part = b'--b0\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n'
+    return b"".join(part % field for field in fields) + b"--b0--\r\n"
+
+
+def test_ambiguous_forms_are_refused():
+    model = (b"model", b"gpt-image-1")
+    cases = [
+        ("images/edits", form(model, (b"n", b"1"), (b"n", b"9")), "more than one 'n'"),
+        ("images/edits", form(model, (b"prompt", b"a\n--b0\n")), "does not end"),
+        ("images/edits", form(model)[:-8], "does not end"),
+        ("audio/transcriptions", form((b"model", b"whisper-1")), "without an uploaded file"),
+        ("chat/completions", form((b"model", b"gpt-4o")), "not a JSON object"),
+    ]
+    headers = {"Content-Type": "multipart/form-data; boundary=b0"}
+    with session() as s:
+        for path, data, text in cases:
+            assert text in s.http.post(f"/openai/v1/{path}", content=data, headers=headers).text
+    assert len(s.records("refused")) == len(cases)
+
+
+def test_fuzzed_forms_are_parsed_or_refused():
+    rng = random.Random(1)
+    valid = form((b"model", b"m"), (b"n", b"2"), (b'file"; filename="a', b"RIFF" + bytes(40)))
+    for _ in range(2_000):
+        data, start = bytearray(valid), rng.randrange(len(valid))
+        data[start : start + rng.randrange(9)] = rng.choice([b"", b"\r\n", b"--b0", b"\xff", b'"'])
+        for api in (Images(), Transcription()):
+            with suppress(Refusal):
+                parse_form_request(api, "multipart/form-data; boundary=b0", bytes(data), None)

@@ -169,7 +169,9 @@ class JobServer:
                 return response
         assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route.provider)
-        parsed = await parse_body(route.api, data, route.model)
+        parsed = await parse_body(
+            route.api, data, route.model, request.headers.get("Content-Type", "")
+        )
         requires = admit_features(
             parsed, upstream.name, account, caps_energy=self._setup.caps_energy
         )

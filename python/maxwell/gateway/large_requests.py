@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import hold_bytes
 from maxwell.gateway.json_values import Json, as_object, as_text, complexity, decode, is_too_complex
-from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.model_request import parse_form_request, parse_request
+from maxwell.gateway.multipart_form import is_form
 from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 
@@ -52,8 +53,12 @@ async def requested_model(data: bytes) -> str:
     )
 
 
-async def parse_body(api: ApiAdapter, data: bytes, model: str | None) -> ModelRequest:
+async def parse_body(
+    api: ApiAdapter, data: bytes, model: str | None, content_type: str = ""
+) -> ModelRequest:
     """Calls `parse_request`. Read the result's body only through `with_body`."""
+    if is_form(content_type):
+        return parse_form_request(api, content_type, data, model)
 
     def parse() -> ModelRequest:
         return parse_request(api, data, model, request_object(data))

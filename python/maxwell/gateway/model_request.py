@@ -12,6 +12,7 @@ import msgspec
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import Json
+from maxwell.gateway.multipart_form import parse_form
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.web_search import WebSearch
 
@@ -24,6 +25,9 @@ UNBOUNDED_TOKENS: Final = 2_000_000
 """Placeholder token count for input of unknown size, capped by the model's context window."""
 PROOF_FIELD: Final = "maxwell_proof"
 """The request field that asks for a proof, and the response field that holds it."""
+FORM_FIELDS: Final = ("model", "n", "quality", "size")
+"""The fields of a multipart request that affect its cost."""
+_FIELD_BYTES_MAX: Final = 1_024
 _ATTEMPTS_MAX: Final = 16
 
 
@@ -71,6 +75,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         unbounded: the name of a provider-hosted feature whose cost has no upper bound.
         is_media: whether the output is an image or speech, which has no published energy estimate.
         characters: the length of the text, if the model is billed by the character.
+        form: the multipart body to forward. If it is set, `body` has only the `FORM_FIELDS`.
     """
 
     body: Json
@@ -96,6 +101,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     unbounded: str = ""
     is_media: bool = False
     characters: int = 0
+    form: bytes = b""
 
     @property
     def models(self) -> list[str]:
@@ -154,4 +160,27 @@ def parse_request(
         raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
     if any(len(name) > NAME_LENGTH_MAX for name in request.models):
         raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
+    return request
+
+
+def parse_form_request(
+    api: ApiAdapter, content_type: str, data: bytes, model: str | None
+) -> ModelRequest:
+    """Parses a multipart request body; see `parse_request`.
+
+    Raises:
+        Refusal: the request is invalid.
+    """
+    parts = parse_form(content_type, data)
+    fields: Json = {}
+    for name, content, _ in parts:
+        if name in fields:
+            raise Refusal("request", f"the form has more than one {name!r}")
+        if name in FORM_FIELDS:
+            text = bytes(content[:_FIELD_BYTES_MAX]).decode(errors="replace")
+            fields[name] = int(text) if name == "n" and text.isdecimal() else text
+    request = parse_request(api, msgspec.json.encode(fields), model)
+    request.form = data
+    request.input_tokens += request.choices * sum(len(p.content) for p in parts if not p.is_file)
+    api.inspect_files(request, [part.content for part in parts if part.is_file])
     return request

@@ -368,6 +368,8 @@ class Call:
     def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
         """Charges the maximum possible cost of a forwarded request whose usage is unknown."""
         self._upstream.history.forget(self._parsed.conversation)
+        if self._parsed.search is not None:
+            written = None  # A short response may still follow many searches.
         bounds = (self._body.limit or self._parsed.output_tokens, written)
         used = self._reserved.bound.amount(min((n for n in bounds if n is not None), default=0))
         self._settle(replace(self._record, used=used, counted=False, failed=failed))

@@ -55,7 +55,7 @@ class OutgoingBody:
 
     async def encode(self) -> bytes:
         """Returns the body with the current parameters."""
-        return await with_body(self._request, self._encode)
+        return self._request.form or await with_body(self._request, self._encode)
 
     def _encode(self, request: ModelRequest) -> bytes:
         if self.limit is None:

@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_ipc import TariffEntry
 
+AUDIO_TOKENS_PER_S: Final = 20
+"""The most tokens in a second of audio. A price by the hour is reserved at this rate."""
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
 _LONG_CACHE_WRITE_FACTOR: Final = 2
@@ -123,6 +125,8 @@ class Prices:
             if rates.get(kind) is None and rates.get("cache_write_mtok") is not None:
                 return self._rate(listed, "input_mtok", input_tokens) * _LONG_CACHE_WRITE_FACTOR
         rate = rates.get(kind)
+        if kind == "audio_hours" and isinstance(rate, Decimal):
+            return rate * _MILLION / (3_600 * AUDIO_TOKENS_PER_S)
         if isinstance(rate, TieredPrices):
             return max([rate.base, *(t.price for t in rate.tiers if input_tokens > t.start)])
         return rate or Decimal(0)

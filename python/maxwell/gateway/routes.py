@@ -17,7 +17,7 @@ RESPONSES: Final = openai.Responses()
 EMBEDDINGS: Final = openai.Embeddings()
 MESSAGES: Final = anthropic.Messages()
 SERVED: Final = (
-    "it serves chat endpoints such as /chat/completions, embeddings, image generation, speech "
+    "it serves chat endpoints such as /chat/completions, embeddings, images, speech "
     "and free endpoints (`maxwell docs model-gateway`)"
 )
 
@@ -36,7 +36,8 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
         ("POST", "/responses", RESPONSES),
         ("POST", "/responses/compact", openai.Compaction()),
         ("POST", "/embeddings", EMBEDDINGS),
-        ("POST", "/images/generations", openai_media.Images()),
+        ("POST", "/images/generations|/images/edits", openai_media.Images()),
+        ("POST", "/audio/transcriptions|/audio/translations", openai_media.Transcription()),
         ("POST", "/audio/speech", openai_media.Speech()),
         ("POST", "/responses/input_tokens|/moderations|/conversations|/files", None),
         ("GET", rf"/models(?:/{_ID}){{0,2}}|/responses/{_ID}/input_items", None),

@@ -40,6 +40,8 @@ MODELS = {
     "gpt-image-1.5": Model(0, {"default": "5 1.25 32"}),
     "gpt-4o-mini-tts": Model(0, {"default": "0.6 0.6 12"}),
     "tts-1": Model(0, {"default": "15 15 0"}),  # A character counts as a token.
+    "whisper-1": Model(0, {"default": "100 100 0"}),  # So does a second.
+    "gpt-4o-transcribe": Model(0, {"default": "6 6 10"}),
     "llama3.2": Model(131_072, {"default": "0 0 0"}),
 }
 CACHE_WRITE_5M_FACTOR = Fraction(5, 4)

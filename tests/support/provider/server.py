@@ -41,7 +41,13 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         provider = self.server
-        text = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+        data = self.rfile.read(int(self.headers.get("content-length", 0)))
+        is_form = self.headers.get_content_maintype() == "multipart"
+        text = (
+            json.dumps(media_api.read_form(self.headers["content-type"], data))
+            if is_form
+            else data.decode()
+        )
         with provider.lock:
             request = Request(
                 number=len(provider.requests) + 1,

@@ -123,6 +123,14 @@ class ApiAdapter(ABC):
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts the usage from a response; returns None if it has none that is valid."""
 
+    def inspect_files(self, request: ModelRequest, files: list[memoryview]) -> None:
+        """Adds the files of a multipart request to its token bounds.
+
+        Raises:
+            Refusal: the endpoint takes no files.
+        """
+        raise Refusal("request", "the request is not a JSON object: it is a multipart form")
+
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Returns the request body with an output token limit applied.
 

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import re
+import struct
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.json_values import as_object, as_text
+from maxwell.gateway.json_values import TOKENS_MAX, as_count, as_list, as_object, as_text
 from maxwell.gateway.model_request import HIDDEN_TOKENS
+from maxwell.gateway.prices import AUDIO_TOKENS_PER_S
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
+    IMAGE_TOKENS,
     ApiAdapter,
     StreamState,
     Usage,
+    add_image,
     read_integer,
 )
 from maxwell.gateway.published_rates import read_usage
@@ -28,15 +32,20 @@ _SQUARE_TOKENS: Final = {"low": 300, "medium": 1_800, "high": 7_100, "auto": 7_1
 _OTHER_QUALITY_TOKENS: Final = 30_000
 _IMAGE_TEXT_TOKENS: Final = 1_000
 """Allowance for the text that a model writes before an image, and for partial images."""
+_IMAGE_INPUT_KINDS: Final = ("input_mtok", "input_image_mtok")
 _SIZE: Final = re.compile(r"([0-9]{1,5})x([0-9]{1,5})")
 _SPEECH_TOKENS_PER_BYTE: Final = 3
 """About twice the audio tokens of speech at a normal pace."""
 _SPEECH_TOKENS_MIN: Final = 100
 _SPEED_MIN: Final = 0.25
+_AUDIO_BYTES_PER_S_MIN: Final = 750
+"""Opus at its lowest bit rate."""
+_TRANSCRIPT_TOKENS_PER_S: Final = 10
+_WAV_HEADER: Final = struct.Struct("<4s4x8s4xHHI6xH")
 
 
 class Images(ApiAdapter):
-    """Adapter for OpenAI's `POST /images/generations`."""
+    """Adapter for OpenAI's `POST /images/generations` and `/images/edits`."""
 
     operation = "generate_image"
 
@@ -45,6 +54,9 @@ class Images(ApiAdapter):
         body = request.body
         request.is_media = request.is_batch = True
         request.choices = read_integer(body, "n", maximum=CHOICES_MAX) or 1
+        for image in (*as_list(body.get("images")), *as_list(body.get("mask"))):
+            add_image(request, as_object(image).get("image_url"))
+            request.input_kinds = _IMAGE_INPUT_KINDS
         request.input_tokens *= request.choices
         request.output_kinds += ("output_image_mtok",)
         if size := _SIZE.fullmatch(as_text(body.get("size"))):
@@ -53,6 +65,11 @@ class Images(ApiAdapter):
             pixels = 1536 * 1024 if "gpt-image-1" in request.model else 2048 * 2048
         tokens = _SQUARE_TOKENS.get(as_text(body.get("quality")) or "auto", _OTHER_QUALITY_TOKENS)
         request.output_floor = tokens * pixels // _SQUARE_PIXELS + _IMAGE_TEXT_TOKENS
+
+    def inspect_files(self, request: ModelRequest, files: list[memoryview]) -> None:
+        """Counts each image and mask at the most tokens that an image can have."""
+        request.input_tokens += IMAGE_TOKENS * len(files) * request.choices
+        request.input_kinds = _IMAGE_INPUT_KINDS
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records the usage in the event that has the finished image."""
@@ -106,3 +123,52 @@ class Speech(ApiAdapter):
             return Usage([("", {"input_tokens": count, "input_characters": count})])
         counts = read_usage("openai", "responses", response)
         return None if counts is None else Usage([("", counts)])
+
+
+class Transcription(ApiAdapter):
+    """Adapter for OpenAI's `POST /audio/transcriptions` and `/audio/translations`."""
+
+    operation = "transcribe"
+
+    def inspect(self, request: ModelRequest) -> None:
+        """Marks the cost as unbounded until `inspect_files` has seen the audio."""
+        request.is_media = request.is_batch = True
+        request.input_kinds += ("input_audio_mtok", "audio_hours")
+        request.unbounded = "transcription without an uploaded file"
+
+    def inspect_files(self, request: ModelRequest, files: list[memoryview]) -> None:
+        """Bounds the tokens by the longest audio that the files can hold."""
+        if files:
+            request.unbounded = ""
+        seconds = sum(map(_longest_duration_s, files))
+        request.input_tokens += seconds * AUDIO_TOKENS_PER_S
+        request.output_floor = seconds * _TRANSCRIPT_TOKENS_PER_S
+
+    def read_event(self, state: StreamState, event: Json) -> None:
+        """Records the usage in the last event."""
+        if event.get("type") == "transcript.text.done":
+            state.response["usage"] = as_object(event.get("usage"))
+            state.finished = state.complete = True
+
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
+        """Extracts the tokens or the duration. Plain text and subtitles report neither."""
+        reported = as_object(response.get("usage"))
+        if (counts := read_usage("openai", "responses", response)) is not None:
+            text = as_count(as_object(reported.get("input_token_details")).get("text_tokens"))
+            return Usage([("", counts | {"input_audio_tokens": counts["input_tokens"] - text})])
+        seconds = reported.get("seconds", response.get("duration"))
+        if not (isinstance(seconds, int | float) and 0 <= seconds <= TOKENS_MAX):
+            return None
+        # Seconds also count as tokens, which is what a tariff entry has a price for.
+        units = ("input_tokens", "audio_seconds", "input_audio_seconds")
+        return Usage([("", dict.fromkeys(units, ceil(seconds)))])
+
+
+def _longest_duration_s(audio: memoryview) -> int:
+    """Bounds a file's duration by its size: exactly for PCM, and otherwise at the lowest rate."""
+    bytes_per_s = 0
+    if len(audio) >= _WAV_HEADER.size:
+        riff, wave, codec, channels, rate_hz, bits = _WAV_HEADER.unpack_from(audio)
+        if (riff, wave, codec) == (b"RIFF", b"WAVEfmt ", 1):
+            bytes_per_s = channels * rate_hz * bits // 8
+    return len(audio) // (bytes_per_s or _AUDIO_BYTES_PER_S_MIN) + 1
