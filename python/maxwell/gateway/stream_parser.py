@@ -1,4 +1,4 @@
-"""Splits server-sent events and newline-delimited JSON into events, and reads their usage.
+"""Splits server-sent events, newline-delimited JSON and AWS event streams, and reads their usage.
 
 Events are forwarded unchanged, except for usage that only the gateway asked for.
 """
@@ -6,16 +6,19 @@ Events are forwarded unchanged, except for usage that only the gateway asked for
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
+from maxwell.gateway import aws_event_stream
 from maxwell.gateway.json_values import Json, as_object, decode
 from maxwell.gateway.protocols.base import StreamState
 
 if TYPE_CHECKING:
     from maxwell.gateway.protocols.base import ApiAdapter
 
+_NDJSON: Final = "application/x-ndjson"
+STREAM_TYPES: Final = frozenset({"text/event-stream", _NDJSON, aws_event_stream.CONTENT_TYPE})
 EVENT_BYTES_MAX: Final = 32 << 20
 """Event size limit. The Responses API's last event holds the whole response."""
 _END: Final = re.compile(rb"\n(?:\r\n?|\n)|\r\r\n?")
@@ -60,6 +63,45 @@ class EventSplitter:
         return bytes(self._buffer)
 
 
+class MessageSplitter:
+    """Splits an AWS event stream into messages, each of which starts with its length."""
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """Buffers data and returns the complete messages.
+
+        Raises:
+            TooLong: A message's length exceeds 32 MiB, or is impossible.
+        """
+        self._buffer += data
+        messages: list[bytes] = []
+        while len(self._buffer) >= aws_event_stream.MESSAGE_BYTES_MIN:
+            size = int.from_bytes(self._buffer[:4])
+            if not aws_event_stream.MESSAGE_BYTES_MIN <= size <= EVENT_BYTES_MAX:
+                raise TooLong
+            if size > len(self._buffer):
+                break
+            messages.append(bytes(self._buffer[:size]))
+            del self._buffer[:size]
+        return messages
+
+    def rest(self) -> bytes:
+        """Returns the buffered bytes of an incomplete message."""
+        return bytes(self._buffer)
+
+
+Splitter: TypeAlias = EventSplitter | MessageSplitter
+
+
+def splitter_for(content_type: str) -> Splitter:
+    """Returns a new splitter for one of `STREAM_TYPES`."""
+    if content_type == aws_event_stream.CONTENT_TYPE:
+        return MessageSplitter()
+    return EventSplitter(is_ndjson=content_type == _NDJSON)
+
+
 class UsageTracker:
     """Extracts token usage from a response stream as it is forwarded.
 
@@ -93,6 +135,8 @@ class UsageTracker:
 
 def event_data(event: bytes) -> Json:
     """Returns the JSON object in an event; it is empty if there is none."""
+    if aws_event_stream.is_message(event):
+        return aws_event_stream.message_data(event)
     if not event.startswith(b"{"):
         event = b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:"))
     return as_object(decode(event))
