@@ -17,6 +17,7 @@ SERVICES = {
     "openai": ("OPENAI_BASE_URL", "OPENAI_API_KEY", "authorization"),
     "anthropic": ("ANTHROPIC_BASE_URL", "ANTHROPIC_API_KEY", "x-api-key"),
     "azure": ("AZURE_OPENAI_ENDPOINT", "AZURE_OPENAI_API_KEY", "api-key"),
+    "bedrock": ("AWS_ENDPOINT_URL_BEDROCK_RUNTIME", "AWS_BEARER_TOKEN_BEDROCK", "authorization"),
     "gemini": ("GOOGLE_GEMINI_BASE_URL", "GEMINI_API_KEY", "x-goog-api-key"),
     "openrouter": ("OPENROUTER_API_BASE", "OPENROUTER_API_KEY", "authorization"),
     "ollama": ("OLLAMA_HOST", "OLLAMA_API_KEY", "authorization"),

@@ -47,7 +47,7 @@ def test_every_key_is_replaced_or_warned_about(tmp_path):
             environ = without_keys(environ) | variables(1, new_key(), environ, [provider])
             assert bypass_warnings(environ, tmp_path, []) == warnings
             is_warned = any(f"{name} are not counted or limited if" in text for text in warnings)
-            assert is_warned == (environ[name] == "s3cret")
+            assert is_warned == (environ.get(name) == "s3cret")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -42,7 +42,8 @@ def test_every_alias_is_replaced(name):
     environ = dict.fromkeys(spec.credentials, "real") | dict.fromkeys(spec.addresses, "http://real")
     assert without_keys(environ) == {}
     seen = program_environment(environ)
-    assert seen.keys() >= environ.keys()
+    # boto3 would refuse to send a token to the gateway, which has no TLS.
+    assert environ.keys() - seen.keys() == {"AWS_BEARER_TOKEN_BEDROCK"} & environ.keys()
     assert "real" not in str(seen)
 
 

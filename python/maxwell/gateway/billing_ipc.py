@@ -56,6 +56,8 @@ class Provider(msgspec.Struct, frozen=True):
         ready: whether the user has configured the provider.
         replaced_prefix: prefix to strip from request paths because `address` has a custom path.
         core_power_mw: the power of a busy core if the address is a metered model server.
+        signing_keys: an AWS access key, its secret and any session token, which sign requests.
+        region: the AWS region of requests that name none.
     """
 
     address: str
@@ -63,6 +65,8 @@ class Provider(msgspec.Struct, frozen=True):
     ready: bool
     replaced_prefix: str = ""
     core_power_mw: int | None = None
+    signing_keys: tuple[str, ...] = ()
+    region: str = ""
 
     def __repr__(self) -> str:
         return f"Provider({self.address!r})"

@@ -22,7 +22,13 @@ from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.stream_cancellation import OutputEstimate
-from maxwell.gateway.stream_parser import EventSplitter, TooLong, UsageTracker
+from maxwell.gateway.stream_parser import (
+    STREAM_TYPES,
+    Splitter,
+    TooLong,
+    UsageTracker,
+    splitter_for,
+)
 from maxwell.gateway.token_count_cache import ENTRIES_MAX
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.energy_cost_pair import Amount
@@ -47,8 +53,6 @@ _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
 _PASSES_MAX: Final = 100
 """Pricing is slow, so a response that reports more passes counts as one without usage."""
-_SSE: Final = "text/event-stream"
-_NDJSON: Final = "application/x-ndjson"
 
 
 class Call:
@@ -163,7 +167,7 @@ class Call:
                 self._record = replace(self._record, status=reply.status)
                 if reply.status == 200:
                     self._body.accept()
-                    if reply.content_type in {_SSE, _NDJSON}:
+                    if reply.content_type in STREAM_TYPES:
                         return await self._stream(reply)
                     if self._api.returns_audio:
                         return await self._relay_audio(reply)
@@ -215,7 +219,7 @@ class Call:
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
         response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
-        events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
+        events = splitter_for(reply.content_type)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
         client = self._client = ClientStream(self._request, response)
         canceller = None
@@ -313,9 +317,7 @@ class Call:
         await client.close()
         return response
 
-    async def _process_chunk(
-        self, chunk: bytes, events: EventSplitter, watch: UsageTracker
-    ) -> bytes:
+    async def _process_chunk(self, chunk: bytes, events: Splitter, watch: UsageTracker) -> bytes:
         """Returns the bytes to forward.
 
         Raises:

@@ -18,12 +18,14 @@ if TYPE_CHECKING:
 _REJECTED: Final = frozenset({400, 402, 413, 422})
 _ERROR_BYTES_MAX: Final = 4_096
 _LOWERINGS_MAX: Final = 10
-_LIMIT_KEY: Final = re.compile(r"max_?(?:completion|output|new)?_?tokens")
+_LIMIT_KEY: Final = re.compile(r"max_?(?:completion|output|new)?_?tokens|maximum tokens")
 _BAD_KEY: Final = re.compile(
     r"unsupported|not support|unrecognized|unknown|unexpected|extra|same time|both|only one"
 )
 _CONTEXT: Final = re.compile(r"context (?:length|window|limit)|tokens per minute")
-_HIGHEST: Final = re.compile(r"(?:at most |<= |maximum of |up to |equal to `?|\[1, )(\d{1,9})\b")
+_HIGHEST: Final = re.compile(
+    r"(?:at most |<= |maximum of |model limit of |up to |equal to `?|\[1, )(\d{1,9})\b"
+)
 
 
 class OutgoingBody:

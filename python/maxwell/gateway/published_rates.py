@@ -98,9 +98,16 @@ def most_expensive_model(provider: str) -> str:
     )[2]
 
 
+def _bare_name(model: str) -> str:
+    """Removes a router's prefix, and the geography, vendor and version of a Bedrock model ID."""
+    name = model.rpartition("/")[2]
+    match = re.fullmatch(r"(?:[a-z-]+\.)?(?:anthropic|openai)\.(.+?)(?:-v\d+(?::\d+)?)?", name)
+    return match[1] if match else name
+
+
 def find_output_max(model: str) -> int | None:
     """Returns a model's output token limit, or None if it is unknown."""
-    name = model.rpartition("/")[2]
+    name = _bare_name(model)
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
 
 
@@ -114,7 +121,7 @@ def find_energy_rates(model: str) -> EnergyRates | None:
         return None
     # Keep its warnings off the program's terminal; `spread` reports the uncertainty.
     logging.getLogger("ecologits").disabled = True
-    bare = model.rpartition("/")[2]
+    bare = _bare_name(model)
     # OpenRouter writes "claude-sonnet-4.5" for "claude-sonnet-4-5".
     for name, provider in product((model, bare, bare.replace(".", "-")), _ENERGY_PROVIDERS):
         if models.find_model(provider=provider, model_name=name) is None:
