@@ -5,11 +5,23 @@ Every command imports this module at start-up, so it must not import the server.
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.providers import AZURE, GEMINI, OLLAMA_PORT, PROVIDERS, ProviderSpec
+from maxwell.gateway.aws_settings import (
+    ACCESS_KEY,
+    PACKED_VARIABLE,
+    REGION_VARIABLES,
+    SIGNING_VARIABLES,
+    address_variable,
+    bedrock_settings,
+    region_of,
+    regional_address,
+    token_substitute,
+)
+from maxwell.gateway.providers import AZURE, BEDROCK, GEMINI, OLLAMA_PORT, PROVIDERS, ProviderSpec
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -32,6 +44,7 @@ _SDK_SETTING: Final = re.compile(
 _TABLE_VARIABLES: Final = frozenset(
     variable for spec in PROVIDERS.values() for variable in (*spec.credentials, *spec.addresses)
 )
+_ROUTING_VARIABLES: Final = _TABLE_VARIABLES | {ACCESS_KEY, PACKED_VARIABLE}
 _VERTEX_SWITCHES: Final = ("GOOGLE_GENAI_USE_VERTEXAI", "GOOGLE_GENAI_USE_ENTERPRISE")
 _PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy")
 _HEADER: Final = r"([A-Za-z0-9!#$%&'*+.^_`|~-]+)[ \t]*:[ \t]*([\t\x20-\x7e\x80-\xff]*)"
@@ -75,15 +88,19 @@ def is_skipped(provider: str, environ: Mapping[str, str]) -> bool:
 
 def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
     """Removes the keys and addresses that the gateway replaces."""
+    routed = _routed(environ)
     removed = {
         variable
-        for spec in _routed(environ).values()
+        for spec in routed.values()
         if not _needs_real_key(spec, environ)
         for variable in (*spec.credentials, *spec.addresses)
     }
     skipped = _skipped(environ)
     settings = filter(None, map(_SDK_SETTING.fullmatch, environ))
     removed.update(match[0] for match in settings if match[1].lower() not in skipped)
+    if BEDROCK not in routed:
+        removed.difference_update(PROVIDERS[BEDROCK].addresses)
+    removed.add(PACKED_VARIABLE)
     return {name: value for name, value in environ.items() if name not in removed}
 
 
@@ -106,7 +123,13 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
     for switch in (SKIP_VARIABLE, CANCEL_VARIABLE, *_VERTEX_SWITCHES):
         result.pop(switch, None)
         visible.pop(switch, None)
-    return result | {name: value for name, value in source.items() if name not in visible}
+    result |= {name: value for name, value in source.items() if name not in visible}
+    if BEDROCK in _routed(source):
+        settings = bedrock_settings(source)
+        result[PACKED_VARIABLE] = json.dumps(settings)
+        if not _nonempty(REGION_VARIABLES, result):
+            result |= {name: settings[name] for name in _nonempty(REGION_VARIABLES, settings)}
+    return result
 
 
 def new_key(prefix: str = "") -> str:
@@ -136,12 +159,21 @@ def gateway_key(environ: Mapping[str, str]) -> str:
 
 
 def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
-    """Returns environment variables that set the named providers' credentials to `key`."""
+    """Returns variables that set all credentials of the named providers to `key`, for a sandbox."""
     found: dict[str, str] = {}
-    for spec in (PROVIDERS[name] for name in names):
-        found |= dict.fromkeys(_nonempty(spec.credentials, environ), key)
-        if not spec.key_optional and not _nonempty(spec.keys, environ):
-            found[spec.keys[0]] = key
+    for name in names:
+        if name == BEDROCK:
+            signing = (*SIGNING_VARIABLES[:2], *_nonempty(SIGNING_VARIABLES, environ))
+            found |= dict.fromkeys(signing, key)
+        else:
+            found |= _substitute_keys(key, environ, PROVIDERS[name])
+    return found
+
+
+def _substitute_keys(key: str, environ: Mapping[str, str], spec: ProviderSpec) -> dict[str, str]:
+    found = dict.fromkeys(_nonempty(spec.credentials, environ), key)
+    if not spec.key_optional and not _nonempty(spec.keys, environ):
+        found[spec.keys[0]] = key
     return found
 
 
@@ -164,8 +196,10 @@ def variables(
     for name in names:
         spec = PROVIDERS[name]
         needs_real_key = _needs_real_key(spec, environ)
-        if not needs_real_key:
-            found |= key_variables(key, environ, [name])
+        if name == BEDROCK:
+            found |= token_substitute(environ, f"{address}/{key}/{name}")
+        elif not needs_real_key:
+            found |= _substitute_keys(key, environ, spec)
         # Clients that will not send the gateway key in a header get it as part of the URL.
         base = f"{address}/{key}" if needs_real_key or spec.key_optional else address
         for variable, suffix in spec.addresses.items():
@@ -193,19 +227,22 @@ def _skipped(environ: Mapping[str, str]) -> set[str]:
 
 def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
     """Returns the providers that have a custom address, or a key for their default address."""
-    if _TABLE_VARIABLES.isdisjoint(environ):
+    if _ROUTING_VARIABLES.isdisjoint(environ):
         return {}
     skipped = _skipped(environ)
     return {
         name: spec
         for name, spec in PROVIDERS.items()
         if name not in skipped
-        if (spec.address and _nonempty(spec.credentials, environ))
-        or any(
-            environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
-            for variable in _nonempty(spec.addresses, environ)
-        )
+        if (bedrock_settings(environ) if name == BEDROCK else _is_configured(spec, environ))
     }
+
+
+def _is_configured(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
+    return bool(spec.address and _nonempty(spec.credentials, environ)) or any(
+        environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
+        for variable in _nonempty(spec.addresses, environ)
+    )
 
 
 def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
@@ -219,6 +256,8 @@ def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
 def _provider(name: str, environ: Mapping[str, str]) -> Provider:
     from maxwell.gateway.billing_ipc import Provider
 
+    if name == BEDROCK:
+        return _bedrock_provider(bedrock_settings(environ))
     spec = PROVIDERS[name]
     headers = _headers(name, environ)
     configured = _nonempty(spec.addresses, environ)
@@ -230,15 +269,34 @@ def _provider(name: str, environ: Mapping[str, str]) -> Provider:
         url = url.removesuffix(_azure_path(url))
     if variable == "OLLAMA_HOST" and "://" not in url:
         url = _ollama_url(url)
+    path = _url_path(variable, url, f"{spec.address or 'https://example.com'}{suffix}")
+    replaced = suffix if path and not url.endswith(suffix) else ""
+    return Provider(url.removesuffix(suffix), headers, ready=True, replaced_prefix=replaced)
+
+
+def _bedrock_provider(settings: Mapping[str, str]) -> Provider:
+    from maxwell.gateway.billing_ipc import Provider
+
+    region = region_of(settings) or "us-east-1"
+    url = regional_address(region)
+    if variable := address_variable(settings):
+        example, url = url, settings[variable].rstrip("/")
+        _url_path(variable, url, example)
+    names = SIGNING_VARIABLES if ACCESS_KEY in settings else ()
+    keys = tuple(_key(name, settings) for name in names)
+    return Provider(url, _headers(BEDROCK, settings), ready=True, signing_keys=keys, region=region)
+
+
+def _url_path(variable: str, url: str, example: str) -> str:
+    """Validates a base URL and returns its path."""
     match = re.fullmatch(r"https?://[^\s/?#@]+(/[^\s?#]*)?", url)
     if match is None:
         raise ConfigError(
             f"{variable} is not an address: {url[:80]!r}",
             code="MX1050",
-            hint=f"use a URL such as {spec.address or 'https://example.com'}{suffix}",
+            hint=f"use a URL such as {example}",
         )
-    replaced = suffix if match[1] and not url.endswith(suffix) else ""
-    return Provider(url.removesuffix(suffix), headers, ready=True, replaced_prefix=replaced)
+    return match[1] or ""
 
 
 def _azure_path(url: str) -> str:
@@ -267,12 +325,17 @@ def _headers(name: str, environ: Mapping[str, str]) -> dict[str, str]:
     for variable in _nonempty(spec.credentials, environ)[:1]:
         sources[variable] = spec.key_header if variable in spec.keys else "Authorization"
     for variable in _nonempty(sources, environ):
-        header, value = sources[variable], environ[variable].strip()
-        if not (value.isascii() and value.isprintable()):
-            raise ConfigError(
-                f"{variable} is not a key: it has characters that HTTP cannot carry",
-                code="MX1050",
-                hint="set the key again, without quotes or line breaks",
-            )
+        header, value = sources[variable], _key(variable, environ)
         headers[header] = f"Bearer {value}" if header == "Authorization" else value
     return headers
+
+
+def _key(variable: str, environ: Mapping[str, str]) -> str:
+    value = environ.get(variable, "").strip()
+    if not (value.isascii() and value.isprintable()):
+        raise ConfigError(
+            f"{variable} is not a key: it has characters that HTTP cannot carry",
+            code="MX1050",
+            hint="set the key again, without quotes or line breaks",
+        )
+    return value

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI
+from maxwell.gateway.providers import ANTHROPIC, BEDROCK, GEMINI, OLLAMA, OPENAI
 
 _INVALID: Final = "invalid_request_error"
 _QUOTA: Final = "insufficient_quota"
@@ -24,6 +24,16 @@ _KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
     "unreachable": (502, "server_error", None, "api_error", "UNAVAILABLE"),
     "silent": (504, "server_error", "timeout", "timeout_error", "DEADLINE_EXCEEDED"),
 }
+_AWS_EXCEPTIONS: Final = {
+    401: "AccessDeniedException",
+    402: "ServiceQuotaExceededException",
+    404: "ResourceNotFoundException",
+    429: "ThrottlingException",
+    500: "InternalServerException",
+    502: "ServiceUnavailableException",
+    504: "ModelTimeoutException",
+}
+"""Bedrock's exception for each HTTP status, other than `ValidationException`."""
 
 
 class Refusal(Exception):
@@ -65,6 +75,7 @@ class Refusal(Exception):
                 "error": {"type": anthropic_type, **text},
                 "request_id": None,
             },
+            BEDROCK: {"__type": _AWS_EXCEPTIONS.get(status, "ValidationException"), **text},
             GEMINI: {"error": {"code": status, **text, "status": gemini_status}},
             OLLAMA: {"error": self.message},
         }

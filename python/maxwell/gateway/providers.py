@@ -9,6 +9,7 @@ import msgspec
 OPENAI: Final = "openai"
 ANTHROPIC: Final = "anthropic"
 AZURE: Final = "azure"
+BEDROCK: Final = "bedrock"
 GEMINI: Final = "gemini"
 OLLAMA: Final = "ollama"
 OPENROUTER: Final = "openrouter"
@@ -99,6 +100,18 @@ PROVIDERS: Final = {
         protocols=(GEMINI,),
         key_header="x-goog-api-key",
         price_id="google",
+    ),
+    BEDROCK: ProviderSpec(
+        "",  # It depends on the region; see `aws_settings`.
+        keys=("AWS_BEARER_TOKEN_BEDROCK",),
+        addresses={
+            "AWS_ENDPOINT_URL_BEDROCK_RUNTIME": "",
+            "ANTHROPIC_BEDROCK_BASE_URL": "",
+            "AWS_BEDROCK_RUNTIME_ENDPOINT": "",
+        },
+        protocols=(BEDROCK,),
+        price_id="aws",
+        key_optional=True,
     ),
     OLLAMA: ProviderSpec(
         "",

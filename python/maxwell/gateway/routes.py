@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
+from urllib.parse import quote
 
 from maxwell.gateway.environment import KEY_PREFIX
-from maxwell.gateway.protocols import anthropic, gemini, ollama, openai, openai_media
-from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI, PROVIDERS
+from maxwell.gateway.protocols import anthropic, bedrock, gemini, ollama, openai, openai_media
+from maxwell.gateway.providers import ANTHROPIC, BEDROCK, GEMINI, OLLAMA, OPENAI, PROVIDERS
 
 if TYPE_CHECKING:
     from maxwell.gateway.protocols.base import ApiAdapter
@@ -23,9 +24,11 @@ SERVED: Final = (
 
 _ID: Final = r"[\w.:@-]+"
 _MODEL: Final = r"/(?:models|tunedModels)/(?P<model>[\w.@-]+)"
+_BEDROCK_MODEL: Final = r"/model/(?P<model>[\w.:/-]{1,2048})"
 _PREFIXES: Final = {
     OPENAI: rf"(?:/openai)?(?:/v1)?(?:/deployments/(?P<model>{_ID}))?",
     ANTHROPIC: "/v1",
+    BEDROCK: "",
     GEMINI: r"(?:/v1(?:alpha|beta)?)?",
     OLLAMA: "/api",
 }
@@ -48,6 +51,13 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
         ("POST", "/messages", MESSAGES),
         ("POST", "/messages/count_tokens|/files", None),
         ("GET", rf"/models(?:/{_ID})?", None),
+    ],
+    BEDROCK: [
+        ("POST", f"{_BEDROCK_MODEL}/converse(?:-stream)?", bedrock.Converse()),
+        ("POST", rf"(?=.*amazon\.titan-embed-text){_BEDROCK_MODEL}/invoke", bedrock.Embed()),
+        ("POST", f"{_BEDROCK_MODEL}/invoke(?:-with-response-stream)?", bedrock.Invoke()),
+        ("POST", "/(?P<model>async-invoke)", bedrock.Invoke()),
+        ("POST", f"{_BEDROCK_MODEL}/count-tokens", None),
     ],
     GEMINI: [
         ("POST", f"{_MODEL}:(?:generateContent|streamGenerateContent)", gemini.Generate()),
@@ -72,10 +82,15 @@ _PATTERNS: Final = {
 _UNCONFINED_ONLY: Final = {
     OPENAI: rf"(?:GET|DELETE) (?:/openai)?(?:/v1)?/files(?:/{_ID}(?:/content)?)?",
     ANTHROPIC: rf"(?:GET|DELETE) /v1/files(?:/{_ID}(?:/content)?)?",
+    BEDROCK: r"GET /async-invoke(?:/[\w.:/-]+)?|POST /guardrail(?:-checks)?/[\w.:/-]+",
     GEMINI: r"(?:GET|DELETE) /v1beta/files(?:/[\w-]+)?",
     OLLAMA: r"(?:GET|HEAD) /|POST /api/(?:pull|create|copy)|DELETE /api/delete",
 }
 """Unbilled endpoints denied to sandboxed commands: they expose account data or other hosts."""
+_BEDROCK_PATH: Final = re.compile(
+    r"(/(?:model|guardrail|async-invoke)/)(.+?)"
+    r"(/(?:converse|invoke|count-tokens)[a-z-]*|/version/\w+/apply|)"
+)
 
 
 class Route(NamedTuple):
@@ -124,7 +139,16 @@ def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
         for pattern, api in _PATTERNS[protocol]:
             if match := pattern.fullmatch(line):
                 model = match.groupdict().get("model")
+                if protocol == BEDROCK:
+                    path, model = _bedrock_path(path), model and bedrock.model_name(model)
                 return Route(name, protocol, key, path, match["prefix"], model, api, api is None)
         if not is_confined and re.fullmatch(_UNCONFINED_ONLY[protocol], line, re.ASCII):
+            path = _bedrock_path(path) if protocol == BEDROCK else path
             return Route(name, protocol, key, path, is_free=True)
     return Route(name, spec.protocols[0], key, path)
+
+
+def _bedrock_path(path: str) -> str:
+    """Encodes the identifier in a path again. It may be an ARN, which contains a slash."""
+    match = _BEDROCK_PATH.fullmatch(path)
+    return path if match is None else match[1] + quote(match[2], safe="") + match[3]

@@ -6,17 +6,19 @@ import asyncio
 import re
 from io import BytesIO
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 from weakref import WeakValueDictionary
 
 import aiohttp
 import msgspec
+from yarl import URL
 
+from maxwell.gateway import aws_signing
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import find_proxy, read_response, upstream_headers
 from maxwell.gateway.json_values import as_count, as_object, decode
 from maxwell.gateway.offload import is_large
-from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
+from maxwell.gateway.providers import AZURE, BEDROCK, OPENAI, OPENROUTER, PROVIDERS
 from maxwell.gateway.published_rates import most_expensive_model
 from maxwell.gateway.token_count_cache import TokenHistory
 
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0
+_COUNT_KEYS: Final = ("input_tokens", "totalTokens", "inputTokens")
 _INLINE_BYTES_MAX: Final = 1 << 20
 """Larger bodies are written in pieces, so that they do not block the event loop."""
 _NEW_KEY: Final = ("max_completion_tokens",)
@@ -123,6 +126,11 @@ class Upstream:
         # An unknown server may silently ignore either key.
         return [_NEW_KEY + _OLD_KEY, _OLD_KEY, _NEW_KEY]
 
+    def check_client(self, request: web.BaseRequest) -> None:
+        """Raises a `Refusal` if the gateway cannot send a request under the client's identity."""
+        if self.name == BEDROCK:
+            aws_signing.destination(self._provider, request.headers)
+
     async def send(
         self, request: web.BaseRequest, path: str, data: bytes | None, *, is_extra: bool = False
     ) -> aiohttp.ClientResponse:
@@ -139,10 +147,20 @@ class Upstream:
         if is_extra:
             headers.popall("Idempotency-Key", None)
             dropped.add("alt")
+        url: str | URL = self.address + path.removeprefix(self._provider.replaced_prefix)
+        params = [(name, value) for name, value in request.query.items() if name not in dropped]
+        if self.name == BEDROCK:
+            address, region = aws_signing.destination(self._provider, request.headers)
+            # The signature covers the URL exactly as it is sent.
+            url = address + path + (f"?{urlencode(params, quote_via=quote)}" if params else "")
+            await aws_signing.authorize(
+                self._provider, region, request.method, url, headers, data or b""
+            )
+            url, params = URL(url, encoded=True), []
         return await self._pool.session().request(
             request.method,
-            self.address + path.removeprefix(self._provider.replaced_prefix),
-            params=[(name, value) for name, value in request.query.items() if name not in dropped],
+            url,
+            params=params,
             data=BytesIO(data) if data and len(data) > _INLINE_BYTES_MAX else data,
             headers=headers,
             proxy=self._proxy,
@@ -168,4 +186,4 @@ class Upstream:
         if is_absent and len(self._missing_paths) < _MODELS_MAX:
             self._missing_paths.add(path)
         found = as_object(decode(data)) if response.status == 200 and not is_large(data) else {}
-        return as_count(found.get("input_tokens", found.get("totalTokens"))) or None
+        return as_count(next((found[key] for key in _COUNT_KEYS if key in found), 0)) or None
