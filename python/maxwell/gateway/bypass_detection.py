@@ -11,6 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.aws_settings import REGION_VARIABLES
 from maxwell.gateway.environment import (
     GATEWAY_VARIABLE,
     KEY_PREFIX,
@@ -18,7 +19,7 @@ from maxwell.gateway.environment import (
     is_set_up,
     without_keys,
 )
-from maxwell.gateway.providers import PROVIDERS
+from maxwell.gateway.providers import BEDROCK, PROVIDERS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -99,13 +100,16 @@ def provider_variables(names: Iterable[str]) -> set[str]:
 
 
 def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Selects the variables that hold the gateway's key or address."""
+    """Selects the variables that hold the gateway's key or address, or Bedrock's region."""
     address = environ.get(GATEWAY_VARIABLE)
-    return {
+    found = {
         name: value
         for name, value in environ.items()
         if address and f"{value}/".startswith((KEY_PREFIX, f"{address}/"))
     }
+    if not found.keys().isdisjoint(PROVIDERS[BEDROCK].addresses):
+        found |= {name: environ[name] for name in REGION_VARIABLES if name in environ}
+    return found
 
 
 def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:

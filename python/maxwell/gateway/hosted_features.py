@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.providers import ANTHROPIC, GEMINI, OPENAI
+from maxwell.gateway.providers import ANTHROPIC, BEDROCK, GEMINI, OPENAI
 
 if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Account
@@ -34,7 +34,8 @@ def admit_features(
     if not (needs_price or is_capped):
         if request.search is not None:
             request.search = request.search._replace(is_adjustable=False)
-        return needs_energy and not request.is_media, False
+        # Most of Bedrock's models have no published estimate either.
+        return needs_energy and not request.is_media and provider != BEDROCK, False
     if request.unbounded:
         raise unbounded_error(request.unbounded)
     if request.search is not None and provider not in _SEARCH_PROVIDERS:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
+from maxwell.gateway.aws_settings import CREDENTIALS_PATH
+from maxwell.gateway.aws_signing import placeholder_credentials
 from maxwell.gateway.azure_deployments import identify_deployment
 from maxwell.gateway.connections import ConnectionGroup
 from maxwell.gateway.environment import job_prefix
@@ -23,7 +25,7 @@ from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
-from maxwell.gateway.providers import OPENAI, PROVIDERS
+from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, SubBudgets
@@ -138,6 +140,8 @@ class JobServer:
         if request.path == PATH and request.method == "DELETE":
             self._sub_budgets.join(key)
             return web.Response(status=204)
+        if (route.provider, route.path) == (BEDROCK, CREDENTIALS_PATH):
+            return web.json_response(placeholder_credentials(key))
         if self._transformers is not None:
             response = await self._transformers.describe(request, route)
             if response is not None:
@@ -169,6 +173,7 @@ class JobServer:
                 return response
         assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route.provider)
+        upstream.check_client(request)
         parsed = await parse_body(
             route.api, data, route.model, request.headers.get("Content-Type", "")
         )
