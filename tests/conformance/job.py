@@ -21,6 +21,9 @@ OPTIONS = (
     "memory_max",
     "cores",
     "on_broke",
+    "on_loop",
+    "on_spend_max",
+    "fallback_price",
     "pause_reserve",
     "retries",
     "model_servers",
@@ -63,6 +66,9 @@ class Job:
     memory_max: str | None = None
     cores: int | str | None = None
     on_broke: str | None = None
+    on_loop: str | None = None
+    on_spend_max: str | None = None
+    fallback_price: str | None = None
     pause_reserve: str | None = None
     retries: int | None = None
     model_servers: tuple[str, ...] = ()

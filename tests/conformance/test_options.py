@@ -135,6 +135,8 @@ COMMON = {
     "--memory-max": Option("64MiB", SINGLE, limits_memory),
     "--spend-max": Option("0.07USD", "command", process_has("spend_max_microusd", "70000")),
     "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
+    "--on-loop": Option("stop", "command", None),
+    "--fallback-price": Option("15USD,75USD", "command", None),
     "--cores": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),
     "--model-server": Option("localhost:8080", "command", None),
@@ -178,6 +180,7 @@ OPTIONS = {
         "--restart": Option("lost", SINGLE, None),
         "--retries": Option("1", "", None),
         "--on-exhausted": Option("pause", SINGLE, None),
+        "--on-spend-max": Option("pause", "", None),
         "--pause-reserve": Option("1J", "", None),
     },
 }

@@ -14,7 +14,7 @@ import msgspec
 
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
-from maxwell.cli.ui.pause_notices import warn_when_paused
+from maxwell.cli.ui.pause_notices import warn_while_waiting
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.client.requests import returncode
@@ -114,8 +114,9 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         interruption.watch(processes)
         names = [process.name for process in processes]
         announced = {} if settings.quiet else announce(node, work, names, settings)
-        if is_fleet or (work.process or {}).get("on_broke") == "pause":
-            stack.enter_context(warn_when_paused(node, names))
+        job = work.process or {}
+        if is_fleet or "command" in job or job.get("on_broke") == "pause":
+            stack.enter_context(warn_while_waiting(node, names, announced))
         output_delivered = True
         if is_single:
             if forwards_stdin:

@@ -16,6 +16,7 @@ from maxwell.cli.ui.console import (
     print_warning,
     stdout_console,
 )
+from maxwell.cli.ui.live_warnings import LiveWarnings
 from maxwell.cli.ui.run_progress import header, observer_for
 from maxwell.errors import MaxwellError
 from maxwell.observe.number_format import joules, watts
@@ -103,6 +104,7 @@ def run_and_show(
                 on_measure=observer.on_measure,
                 on_start=start,
                 on_progress=observer.on_progress,
+                on_warning=LiveWarnings().print,
             )
             observer.on_end(report.record)
             if exported is not None:

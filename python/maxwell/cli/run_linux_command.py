@@ -140,6 +140,7 @@ def _run(
             in_foreground=True,
             on_start=start,
             on_progress=_print_status if settings.progress and not settings.quiet else None,
+            on_warning=lambda _, text: _print_status(f"warning: {text}"),
         )
     except BaseException:
         if run_dir is not None:

@@ -82,6 +82,12 @@ class Terms(TypedDict, total=False):
     """The number of CPU cores that a command bids and pays for; 1 if omitted."""
     on_broke: Literal["kill", "pause"] | None
     """Whether to kill the job when it runs out of credits, or pause it until it is funded."""
+    on_loop: Literal["warn", "pause", "stop", "ignore"] | None
+    """What to do when a command's model calls repeat without new information; `warn` if omitted."""
+    on_spend_max: Literal["refuse", "pause"] | None
+    """Whether a call that does not fit in `spend_max` is refused, or pauses the job."""
+    fallback_price: str | None
+    """The price of a million input and output tokens of unpriced models, such as `15USD,75USD`."""
     pause_reserve: str | None
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.config.fallback_price import read_fallback_price
 from maxwell.config.model_servers import read_model_servers
 from maxwell.config.sandbox import read_allow_hosts
 
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
+ON_LOOP: Final = ("warn", "pause", "stop", "ignore")
+ON_SPEND_MAX: Final = ("refuse", "pause")
 RETRIES_MAX: Final = 1_000
 
 LIMITS: Final = "Limits"
@@ -68,6 +71,8 @@ class JobOption:
     """The only type of workload that it applies to."""
     requires: tuple[str, str | bool | None] | None = None
     """Another key and the value that it must have; None stands for any value."""
+    or_requires: tuple[str, ...] = ()
+    """Further keys, any of which meets `requires` by having that value."""
     implies: str = ""
     """A key that it sets to true."""
     excludes: str = ""
@@ -121,6 +126,20 @@ JOB_OPTIONS: Final = (
         field="spend_max_microusd", workload="command", is_grantable=True,
         flag=Flag("--spend-max", "COST", LIMITS, "run submit",
             "Lifetime limit on the cost of a command's model calls, such as 0.50USD."),
+    ),
+    JobOption(
+        "on_spend_max", schema=4, workload="command", requires=("spend_max", None),
+        read=lambda table, key: table.choice(key, ON_SPEND_MAX, default="refuse"),
+        flag=Flag("--on-spend-max", "ACTION", LIMITS, "submit",
+            "Refuse a model call that does not fit in --spend-max, or pause the job until "
+            "`maxwell fund --spend-max` raises the limit.  [default: refuse]", values=ON_SPEND_MAX),
+    ),
+    JobOption(
+        "on_loop", schema=4, workload="command", is_grantable=True,
+        read=lambda table, key: table.choice(key, ON_LOOP, default="warn"),
+        flag=Flag("--on-loop", "ACTION", LIMITS, "run submit race",
+            "What to do when a command's model calls repeat without new information: warn, pause "
+            "(on a node), stop or ignore.  [default: warn]", values=ON_LOOP),
     ),
     JobOption(
         "deadline", schema=1, field="deadline_ns", is_grantable=True,
@@ -224,6 +243,13 @@ JOB_OPTIONS: Final = (
             repeats=True),
     ),
     JobOption(
+        "fallback_price", schema=4, read=read_fallback_price, field="fallback_price_microusd",
+        workload="command",
+        flag=Flag("--fallback-price", "IN,OUT", MODELS, "run submit race",
+            "Price of a million input and output tokens of a model that has no known price, such "
+            "as 15USD,75USD."),
+    ),
+    JobOption(
         "rewards", schema=2, read=_texts,
         flag=Flag("--reward", "NAME", MODELS, "submit",
             "Allow the job to earn this reward from the node's configuration.", repeats=True),
@@ -254,7 +280,7 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "pause_reserve", schema=2, read=_positive_energy, field="pause_reserve_uj",
-        requires=("on_broke", "pause"), is_grantable=True,
+        requires=("on_broke", "pause"), or_requires=("on_spend_max", "on_loop"), is_grantable=True,
         flag=Flag("--pause-reserve", "ENERGY", FUNDING, "submit",
             "Part of the job's funds to set aside for rent while it is paused.  [default: 10 "
             "minutes of rent, between 10% and 50% of the funds]"),

@@ -78,9 +78,13 @@ def conflicts(
             continue
         if option.workload not in (None, "command" if is_command else "module"):
             yield Conflict(key, "workload", f"applies only to {option.workload}s")
-        elif option.requires and not _is_met(process, *option.requires, is_command=is_command):
+        elif option.requires and not any(
+            _is_met(process, other, option.requires[1], is_command=is_command)
+            for other in (option.requires[0], *option.or_requires)
+        ):
             other, value = option.requires
             keys = [other, *(o.key for o in options if o.implies == other)]
+            keys += option.or_requires if is_command else ()
             settings = " or ".join(_spell(name, value, syntax) for name in keys)
             yield Conflict(key, "requires", f"requires {settings}")
         elif option.excludes and _is_set(process, key) and _is_set(process, option.excludes):

@@ -44,6 +44,8 @@ Metering = Literal["counted", "timed"]
 SchedulerName = Literal["freezer", "kernel"]
 Restart = Literal["never", "lost", "on-failure", "always"]
 OnBroke = Literal["kill", "pause"]
+OnLoop = Literal["warn", "pause", "stop", "ignore"]
+OnSpendMax = Literal["refuse", "pause"]
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -295,6 +297,12 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Number of CPU cores that a command bids for, or `ALL_CORES`."""
     on_broke: OnBroke = "kill"
     """Whether to kill the process when it runs out of credits, or pause it until it is funded."""
+    on_loop: OnLoop = "warn"
+    """What happens when the command's model calls repeat without new information."""
+    on_spend_max: OnSpendMax = "refuse"
+    """Whether a model call that does not fit in `spend_max` is refused, or pauses the job."""
+    fallback_price_microusd: tuple[int, int] | None = None
+    """The price of a million input and output tokens of models without a known price."""
     pause_reserve_uj: int | None = None
     """Credits set aside to pay rent while the process is paused; None selects the default."""
     umask: int | None = None

@@ -17,6 +17,7 @@ from maxwell.config.node import parse_node, process_name
 from maxwell.config.processes import COMMAND_MEMORY_MIN_BYTES, read_process
 from maxwell.config.schema import CPU_BUDGET_UJ_DEFAULT, AccountConfig, FleetConfig
 from maxwell.config.table_reader import Source, Table
+from maxwell.errors import ConfigError
 from maxwell.units import parse_bytes
 
 if TYPE_CHECKING:
@@ -58,6 +59,12 @@ def single_command(
     if (cores := standalone_cores(keys.pop("cores", None))) is not None:
         node = {**node, "cells": cores}
     spec = _read_command(argv, keys, cwd)
+    if spec.on_loop == "pause":
+        raise ConfigError(
+            "--on-loop pause requires a node, because nothing can resume a run",
+            code="MX1009",
+            hint="use --on-loop stop, or start a node with `maxwell up` and use `maxwell submit`",
+        )
     config = parse_node(node, source=_SOURCE, overridden=node.keys() - {"cells"})
     default_uj = None
     if config.budget_uj is None and config.power_mw is None:

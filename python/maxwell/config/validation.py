@@ -152,8 +152,13 @@ class FleetValidator:
             )
 
     def _check_pausing(self) -> None:
-        """Rejects `on_broke = "pause"` if the process could never run or receive more funds."""
+        """Rejects `pause` if the process could never run, or never continue."""
         for process in self._fleet.processes:
+            for key in ("on_loop", "on_spend_max"):
+                if self._use == "run" and getattr(process, key) == "pause":
+                    text = f'{key}: "pause" requires a node, because nothing can resume a run'
+                    hint = "start a node with `maxwell up` and use `maxwell submit`"
+                    self._add_error("process", process.name, key, text, "MX1009", hint)
             if process.on_broke != "pause":
                 continue
             key, code, funds = "on_broke", "MX1009", format_energy(process.funds_uj)

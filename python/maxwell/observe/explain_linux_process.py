@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.observe.loop_format import loop_text
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import format_elapsed, joules
 from maxwell.records.reply_record import audited_label
@@ -51,8 +52,17 @@ _VM_RULES: Final = {
 }
 
 
+_LOOP_RULE: Final = (
+    "With `--on-loop stop`, a command whose model calls keep repeating without new information "
+    "receives SIGTERM before its next call is sent, and is not restarted. With `--on-loop pause`, "
+    "this happens when its pause reserve runs out."
+)
+
+
 def rule(process: ProcessRecord) -> str:
     """Returns the general rule that ended a command."""
+    if process.cause == "loop":
+        return _LOOP_RULE
     return (RULES | _VM_RULES if process.vm else RULES)[process.outcome]
 
 
@@ -134,6 +144,12 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     Args:
         spending: final spending rate, in credits per second.
     """
+    if process.cause == "loop":
+        return ["Check why the agent makes no progress. If it should repeat, use `--on-loop warn`."]
+    if process.loop is not None and process.outcome in {"bankrupt", "deadline"}:
+        return [f"More funds or time are unlikely to help: {loop_text(process.loop)}."]
+    if process.loop is not None and process.outcome == "finished":
+        return []
     if process.outcome == "deadline":
         left = joules(process.returned_credits)
         return [f"The command ran out of time with {left} left. Increase `--timeout`."]

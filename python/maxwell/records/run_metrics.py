@@ -15,7 +15,7 @@ from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import Credits
-from maxwell.records.model_bill import ModelBill
+from maxwell.records.model_bill import Loop, ModelBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.states import Outcome
 
@@ -137,6 +137,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Set if the process is a command that ran in a VM."""
     replies: ReplyRecord | None = None
     """Set if the process was paid for a language model's reply, or failed an audit."""
+    loop: Loop | None = None
+    """The loop that the command's model calls were in at the end."""
 
     def __post_init__(self) -> None:
         if not self.cause:
@@ -165,6 +167,7 @@ OPTIONAL_FIELDS: Final = (
     "energy_basis",
     "vm",
     "replies",
+    "loop",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 

@@ -49,6 +49,7 @@ def run_fleet(
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
     on_progress: Callable[[str], None] | None = None,
+    on_warning: Callable[[str, str], None] | None = None,
 ) -> Report:
     """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
 
@@ -65,6 +66,7 @@ def run_fleet(
         on_trial: called before each pricing trial.
         streams: the caller's standard streams, for a single-process fleet.
         on_progress: called with each step of building a VM's image or template.
+        on_warning: called with the name of a running process and each new warning about it.
 
     Raises:
         ConfigError: the fleet or directory is invalid. No process has started.
@@ -85,6 +87,7 @@ def run_fleet(
         on_trial=on_trial,
         streams=streams,
         on_progress=on_progress,
+        on_warning=on_warning,
     )
 
 
@@ -113,6 +116,7 @@ def execute_fleet(
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
     on_progress: Callable[[str], None] | None = None,
+    on_warning: Callable[[str, str], None] | None = None,
 ) -> Report:
     """Implements `run_fleet`. `started` is called with the runner before any process starts."""
     config = priced_fleet(
@@ -132,6 +136,8 @@ def execute_fleet(
     journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
     if on_progress is not None:
         journal.on_progress = on_progress
+    if on_warning is not None:
+        journal.on_warning = on_warning
     enable_receipts(journal, out)
     try:
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)

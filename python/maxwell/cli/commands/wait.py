@@ -40,11 +40,11 @@ def command(*, names: tuple[str, ...], download: str | None, json: bool, node: s
     Exits with the code of the last process listed, using the same codes as `maxwell run`. The
     name of a batch waits for all of its jobs, and gives exit code 1 if any of them failed.
     """
-    from maxwell.cli.ui.pause_notices import warn_when_paused
+    from maxwell.cli.ui.pause_notices import warn_while_waiting
     from maxwell.client.requests import returncode
     from maxwell.observe.process_list_format import exit_status_text
 
-    with connect(node) as client, warn_when_paused(client, names):
+    with connect(node) as client, warn_while_waiting(client, names, {}):
 
         def wait(name: str) -> Process:
             process = client.process(name).wait()

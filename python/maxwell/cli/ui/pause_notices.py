@@ -1,4 +1,4 @@
-"""Warns when a job that the user is waiting for pauses for lack of credits."""
+"""Reports the pauses and new warnings of the jobs that the user is waiting for."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import print_warning
+from maxwell.cli.ui.live_warnings import LiveWarnings
 from maxwell.client import requests
 from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Collection, Generator, Mapping, Sequence
 
     from maxwell.api.models import Process
 
@@ -21,24 +22,36 @@ POLL_INTERVAL_MAX_S: Final = 5.0
 
 
 @contextmanager
-def warn_when_paused(node: SyncNode, names: Sequence[str]) -> Generator[None]:
-    """Polls the named jobs and batches in a background thread, and warns once per pause."""
+def warn_while_waiting(
+    node: SyncNode, names: Sequence[str], announced: Mapping[str, Collection[str]]
+) -> Generator[None]:
+    """Polls the named jobs and batches in a background thread, and warns once per pause.
+
+    Also prints the warnings of running jobs, except those that `announced` has for their names.
+    """
     done, printing = threading.Event(), threading.Lock()
 
     def poll() -> None:
         interval_s = POLL_INTERVAL_S
         previous: set[tuple[str, int]] = set()
         reported: set[tuple[str, int]] = set()
+        live = LiveWarnings()
         with SyncNode(node.address) as client:
             while not done.wait(interval_s):
                 interval_s = min(interval_s * 1.2, POLL_INTERVAL_MAX_S)
                 with suppress(MaxwellError, OSError):  # The main thread reports failures.
-                    current = {(job.name, job.energy_uj) for job in _paused_jobs(client, names)}
+                    jobs = _active_jobs(client, names)
+                    # A job that is paused for another reason than credits has a warning.
+                    current = {(j.name, j.energy_uj) for j in jobs if j.paused and not j.reason}
                     # Ignore the short pauses of a job that is refilled from income.
                     stalled = current & previous
                     with printing:
                         if stalled - reported and not done.is_set():
                             _warn(min(stalled - reported)[0], len(stalled))
+                        for job in () if done.is_set() else jobs:
+                            known = (*announced.get(job.name, ()), *job.fleet_warnings)
+                            for text in (text for text in job.warnings if text not in known):
+                                live.print(job.name, text)
                     previous, reported = current, stalled
 
     threading.Thread(target=poll, daemon=True).start()
@@ -49,16 +62,16 @@ def warn_when_paused(node: SyncNode, names: Sequence[str]) -> Generator[None]:
             done.set()
 
 
-def _paused_jobs(node: SyncNode, names: Sequence[str]) -> list[Process]:
+def _active_jobs(node: SyncNode, names: Sequence[str]) -> list[Process]:
     from maxwell.config.batches import split_member_name
 
     if len(names) == 1 and not (job := node.ask(requests.process(names[0]))).batch:
-        return [job] if job.paused else []
+        return [job] if job.outcome is None else []
     wanted = set(names)
     return [
         job
         for job in node.processes()
-        if job.paused and wanted & {job.name, job.qualified_name, split_member_name(job.name)[0]}
+        if wanted & {job.name, job.qualified_name, split_member_name(job.name)[0]}
     ]
 
 

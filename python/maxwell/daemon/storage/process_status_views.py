@@ -188,6 +188,12 @@ def _active_text(entry: ProcessEntry) -> str:
         elif left_ns > 0:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
+    elif entry.held_credits:
+        lines += [
+            f"It is {entry.waiting_reason}.",
+            f"It will be stopped when rent has used the remaining {joules(entry.held_credits)} of "
+            "its pause reserve.",
+        ]
     elif process.paused:
         lines += [
             f"It is paying rent from its pause reserve of {joules(process.pause_reserve_credits)} "

@@ -46,6 +46,7 @@ class Journal:
         receipts: the receipt writer, if the journal's owner has set one.
         warnings: warnings for the run report.
         on_progress: called, on any thread, with each step of a VM's slow preparation.
+        on_warning: called with the name of a running process and a new warning about it.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class Journal:
         self.receipts: Accounting | None = None
         self.warnings: list[str] = []
         self.on_progress: Callable[[str], None] = lambda _: None
+        self.on_warning: Callable[[str, str], None] = lambda _name, _text: None
         self._on_start = on_start
         self._on_view = on_view
         self._on_output = on_output
@@ -114,6 +116,12 @@ class Journal:
         text = os.fsencode(text).decode("utf-8", "backslashreplace")
         self.warnings.append(text)
         self.event("warning", t_ns, text=text)
+
+    def warn_about(self, t_ns: int, process: str, text: str) -> None:
+        """Announces a new warning of a running process, whose record carries it to the report."""
+        self.event("warning", t_ns, process=process, text=text)
+        self.flush()
+        self.on_warning(process, text)
 
     def view(self, view: NodeView) -> None:
         """Passes a metrics snapshot to the observer."""

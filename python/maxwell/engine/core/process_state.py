@@ -249,10 +249,15 @@ class ProcessEntry:
 
     @property
     def waiting_reason(self) -> str | None:
-        """Why the process cannot start, if it is waiting at one of the host's limits."""
+        """Why the process is waiting, at one of the host's limits or for the operator."""
         if not self.shortage:
-            return None
+            return None if self.calls is None else self.calls.hold.notice
         return f"waiting for another job to exit, because of {self.shortage}"
+
+    @property
+    def held_credits(self) -> int:
+        """The rest of the pause reserve of a job whose model calls are held; otherwise 0."""
+        return 0 if self.calls is None else self.calls.hold.reserve_credits
 
     @property
     def host_uj(self) -> int:
@@ -346,6 +351,8 @@ class ProcessEntry:
         paused = False
         if slot is not None and slot.state == PAUSED_STATE and self.exit_status is None:
             paused, bankrupt_in_s = True, slot.purse / rent_per_second(slot.memory_bytes)
+            if held_credits := self.held_credits:
+                bankrupt_in_s = min(slot.purse, held_credits) / rent_per_second(slot.memory_bytes)
         return ProcessView(
             name=self.name,
             account=self.config.account,

@@ -167,6 +167,9 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         return entry.kill_status
     if status.outcome not in {"finished", "bankrupt"}:
         return status
+    if calls is not None and (held := calls.hold.status):
+        entry.limit_reached = True
+        return replace(held, unsupported=status.unsupported)
     if calls is not None and refusal is not None and refusal.is_final:
         # A job that handled one oversized call may still have most of its limit.
         entry.limit_reached |= bool(status.exit_code) or calls.is_exhausted
@@ -185,6 +188,8 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         reserve = format_energy(entry.pause_reserve_credits)
         limit = out_of_funds(f"its pause reserve of {reserve} ran out before it was funded")
     else:
+        if calls is not None and status.outcome == "finished" and not status.exit_code:
+            calls.on_success()
         if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
             entry.warnings.append("it reached its lifetime limit and will not be restarted")
         return status

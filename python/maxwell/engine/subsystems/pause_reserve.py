@@ -2,6 +2,8 @@
 
 The reserve is part of the job's balance. A cell never spends it on CPU time, so the job pauses
 when only the reserve is left and resumes as soon as its balance exceeds the reserve again.
+
+A job whose model calls are held (see `CallHold`) is paused by reserving its whole balance.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
 
 DEFAULT_PAUSE_S: Final = 600
+WHOLE_BALANCE: Final = 1 << 62
 
 
 def default_reserve(funds_credits: int, memory_bytes: int) -> int:
@@ -59,12 +62,15 @@ class PauseReserves(Subsystem):
         self._settled: list[int] = []
         """The jobs of the last settlement, which may have become idle since."""
         self._entries: dict[int, ProcessEntry] = {}
+        self._sent_credits: dict[int, int] = {}
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        if entry.config.on_broke != "pause" or entry.capabilities.suspendable:
+        config = entry.config
+        can_pause = "pause" in {config.on_broke, config.on_loop, config.on_spend_max}
+        if not can_pause or entry.capabilities.suspendable:
             return {}
         self._entries[entry.pid] = entry
-        entry.pause_reserve_credits = self._reserve(entry)
+        entry.pause_reserve_credits = self._sent_credits[entry.pid] = self._reserve(entry)
         return {"pause_reserve": entry.pause_reserve_credits}
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
@@ -77,15 +83,22 @@ class PauseReserves(Subsystem):
         for pid in dict.fromkeys((*self._processes.awake, *settled)):
             if (entry := self._entries.get(pid)) is None:
                 continue
-            credits = self._reserve(entry)
-            if entry.is_scheduled and credits != entry.pause_reserve_credits:
-                entry.pause_reserve_credits = credits
+            if not entry.is_scheduled:
+                continue
+            credits = entry.pause_reserve_credits = self._reserve(entry)
+            if entry.held_credits and entry.kill_status is None:
+                credits = WHOLE_BALANCE
+            if credits != self._sent_credits[pid]:
+                self._sent_credits[pid] = credits
                 self._engine.send(entry, {"op": "pause_reserve", "pid": pid, "credits": credits})
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         del slot, ending, t_ns
         self._entries.pop(entry.pid, None)
+        self._sent_credits.pop(entry.pid, None)
 
     def _reserve(self, entry: ProcessEntry) -> int:
+        if entry.config.on_broke != "pause":
+            return 0
         memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
         return rent_reserve(self._engine, entry, memory_bytes)

@@ -55,6 +55,8 @@ def run(
     memory_max: str | None = None,
     spend_max: str | None = None,
     energy_max: str | None = None,
+    on_loop: Literal["warn", "stop", "ignore"] | None = None,
+    fallback_price: str | None = None,
     erasure_tax: bool = False,
     confine: bool = False,
     vm: bool = False,
@@ -96,6 +98,9 @@ def run(
         spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
             energy is charged to `budget` if one is given.
         energy_max: the limit on all energy charges, including model calls, also under `power`.
+        on_loop: what to do when model calls repeat without new information; `"warn"` by default.
+        fallback_price: the price of a million input and output tokens of a model that has no known
+            price, such as `"15USD,75USD"`.
         erasure_tax: whether to tax the memory that the command releases, at 4 µJ per KiB.
         confine: whether to sandbox untrusted code. It can then access only its working directory
             and system files, and has no network except for model calls. It receives all of `env`,

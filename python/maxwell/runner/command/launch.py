@@ -76,6 +76,7 @@ def run_command(
     cancelled: threading.Event | None = None,
     on_start: Callable[[], None] | None = None,
     on_progress: Callable[[str], None] | None = None,
+    on_warning: Callable[[str, str], None] | None = None,
 ) -> CommandResult:
     """Runs a command to completion.
 
@@ -88,6 +89,7 @@ def run_command(
         cancelled: kills the command when set.
         on_start: called before anything is written to the output directory.
         on_progress: called with each step of importing a model, or building a VM's image.
+        on_warning: called with the command's name and each warning that arises while it runs.
 
     Raises:
         ConfigError: a value is invalid; nothing has run.
@@ -128,6 +130,8 @@ def run_command(
         journal = Journal(command.out, None, None, on_start=on_start)
         if on_progress is not None:
             journal.on_progress = on_progress
+        if on_warning is not None:
+            journal.on_warning = on_warning
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
         confinement = _confinement(command) if spec.confine else None

@@ -438,6 +438,8 @@ class ProcessDriver(CommandDriver):
 
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
         if status := stop_status(tree.entry, now_ns) or self._low_purse(tree.entry):
+            if tree.entry.calls is not None:
+                tree.entry.calls.hold.expire()  # The command needs CPU time to handle SIGTERM.
             tree.monitor.terminate(status, now_ns)
 
     def _update_tariff(self, settled: list[CommandTree], now_ns: int) -> None:

@@ -9,6 +9,8 @@ import msgspec
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, out_of_funds
 from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
+from maxwell.engine.drivers.process.model_call_hold import CallHold
+from maxwell.engine.drivers.process.model_call_monitor import CallMonitor, success_warning
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
 from maxwell.errors import ConfigError
@@ -16,6 +18,7 @@ from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
+from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
     from maxwell.engine.drivers.process.model_call_tracing import CallTracing
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
-    from maxwell.gateway.billing_ipc import ServedTransformer
+    from maxwell.gateway.billing_ipc import Reserve, ServedTransformer
     from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill
@@ -117,6 +120,8 @@ class ModelCalls(PurseOwner):
             guest_port=0 if entry.vm is None else entry.vm.gateway_port,
         )
         self.refusal: RefusedCall | None = None
+        self.hold: Final = CallHold(entry, self._announce_hold)
+        self._monitor = CallMonitor(entry, self._publish_warning)
         self._in_flight: dict[int, CallStep] = {}
         self._stop_at_ns: int | None = None
         self._is_expected = (
@@ -155,6 +160,13 @@ class ModelCalls(PurseOwner):
             self.dollars.gain(sum(peer.reserved_microusd for peer in busy)),
         )
 
+    def holds(self, request: Reserve) -> bool:
+        """Returns whether a call must wait because the command is being paused or stopped."""
+        if self.hold.cause is not None:
+            return True
+        self._monitor.check_loop(request.call)
+        return self.hold.holds(request)
+
     def is_committed(self) -> bool:
         """Returns whether call reservations are debited from the balance and persisted."""
         return not self.energy.pending and self._context.usage_store.is_committed(self._entry)
@@ -191,6 +203,8 @@ class ModelCalls(PurseOwner):
 
         A command may run for `REFUSED_NS` after it exhausts its limit for model calls.
         """
+        if self.hold.cause is not None:
+            return None if self.hold.reserve_credits else self.hold.status
         if self._stop_at_ns is None or now_ns < self._stop_at_ns:
             return None
         return self.overrun_status or (None if self.refusal is None else self.refusal.status)
@@ -216,9 +230,26 @@ class ModelCalls(PurseOwner):
         """
         if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
             process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
+        if self._monitor.loop is not None:
+            return msgspec.structs.replace(process, loop=self._monitor.loop)
         if self.refusal is None or self.overrun_status:
             return process
         return msgspec.structs.replace(process, larger_purse=self.refusal.options)
+
+    def on_limit_raised(self) -> None:
+        """Lets the command continue after its `spend_max` has been raised."""
+        self.hold.release("spend_max")
+        if self.refusal is not None and self.refusal.cause == "spend_max":
+            self.refusal = None
+            if not self.overrun_status:
+                self._stop_at_ns = None
+
+    def on_success(self) -> None:
+        """Warns if a command that has exited with 0 had calls refused."""
+        if text := success_warning(self._entry.models):
+            self._entry.warnings.append(text)
+            if self._context.mode == "command":  # Its other warnings are already in the report.
+                self._context.journal.warn(self._context.now_ns, text)
 
     def close(self) -> None:
         """Closes the gateway; a call in flight is charged its whole reservation."""
@@ -250,12 +281,32 @@ class ModelCalls(PurseOwner):
             self._record_refusal(step)
         self._write_event(step)
         self._context.tracing.record(entry, step)
+        if step.step == "refused":
+            self._monitor.check_refusal(step.call)
+        elif step.step == "settled":
+            self._check_limits()
         if step.step != "refused":
             self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
+
+    def _check_limits(self) -> None:
+        config = self._entry.config
+        self._monitor.check_spending(self.dollars.ceiling)
+        is_only_payer = self._context.mode == "command" and self.energy.is_paid
+        self._monitor.check_energy(config.funds_uj if is_only_payer else None)
+
+    def _announce_hold(self) -> None:
+        self._context.wake(self._entry)
+        if notice := self.hold.notice:
+            self._monitor.warn("pause", notice, notice)
+
+    def _publish_warning(self, text: str) -> None:
+        self._context.journal.warn_about(self._context.now_ns, self._entry.name, text)
 
     def _record_refusal(self, step: CallStep) -> None:
         rooms = self.energy.rooms(), self.dollars.rooms()
         self.refusal = refused_call(self._entry, step, *rooms, self._context.mode)
+        if self._monitor.loop is not None:
+            self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")
         for needed, left, ceiling in (
             (step.amount.energy_uj, step.left[0], self.energy.ceiling),
             (

@@ -1,0 +1,27 @@
+"""Prints the warnings of jobs that are still running."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from maxwell.cli.ui.console import print_warning
+
+WARNINGS_MAX: Final = 20
+
+
+class LiveWarnings:
+    """Prints each warning once, up to a limit. The final report has all of them."""
+
+    def __init__(self) -> None:
+        self._seen: set[tuple[str, str]] = set()
+
+    def print(self, name: str, text: str) -> None:
+        if (name, text) in self._seen or len(self._seen) > WARNINGS_MAX:
+            return
+        self._seen.add((name, text))
+        with suppress(OSError):  # A closed terminal must not end the jobs.
+            if len(self._seen) > WARNINGS_MAX:
+                print_warning("further warnings are shown when the jobs have exited")
+            else:
+                print_warning(f"{name}: {text}")

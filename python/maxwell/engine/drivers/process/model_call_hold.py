@@ -1,0 +1,124 @@
+"""Holds a command's model calls under `on_loop` and `on_spend_max`.
+
+A held call waits in the gateway, before it reserves funds or is sent. `PauseReserves` freezes the
+command meanwhile. The hold ends when the operator releases it, or when rent has used up the pause
+reserve, which stops the command. `on_loop = "stop"` is a hold without a reserve.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.subsystems.pause_reserve import default_reserve
+from maxwell.observe.loop_format import loop_text
+from maxwell.records.model_bill import total
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.gateway.billing_ipc import Reserve
+    from maxwell.records.exit_causes import Cause
+
+
+class _Hold(NamedTuple):
+    cause: Cause
+    problem: str
+    remedy: str
+    """The options of `maxwell fund` that end the hold; empty if nothing does."""
+    conversation: int = 0
+
+
+class CallHold:
+    """Decides whether one command's calls must wait for the operator.
+
+    Args:
+        entry: the command.
+        on_hold: called when a hold begins.
+    """
+
+    def __init__(self, entry: ProcessEntry, on_hold: Callable[[], None]) -> None:
+        self._entry = entry
+        self._on_hold = on_hold
+        self._hold: _Hold | None = None
+        self._ends_at_uj = 0
+        """The command's `local_uj` at which the pause reserve is spent."""
+        self._allowed: set[int] = set()
+        """The conversations whose current loop the operator has allowed to continue."""
+
+    def holds(self, request: Reserve) -> bool:
+        """Returns whether a call must wait, and begins a hold if the call requires one."""
+        if self._hold is None and (hold := self._for_loop(request) or self._for_cost(request)):
+            if hold.cause == "spend_max" and request.mode != "final":
+                return True  # A tighter bound may still fit.
+            entry, self._hold = self._entry, hold
+            memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
+            default = default_reserve(entry.initial_credits, memory_bytes)
+            reserve = (entry.config.pause_reserve_uj or default) if hold.remedy else 0
+            self._ends_at_uj = entry.local_uj + reserve
+            self._on_hold()
+        return self._hold is not None
+
+    def _for_loop(self, request: Reserve) -> _Hold | None:
+        call, action = request.call, self._entry.config.on_loop
+        if call.loop is None:
+            self._allowed.discard(call.conversation)
+            return None
+        is_allowed = action in {"warn", "ignore"} or call.conversation in self._allowed
+        if is_allowed or not call.loop.is_runaway:
+            return None
+        remedy = "--resume" if action == "pause" else ""
+        return _Hold("loop", loop_text(call.loop), remedy, call.conversation)
+
+    def _for_cost(self, request: Reserve) -> _Hold | None:
+        limit = self._entry.config.spend_max_microusd
+        # A sub-budget has its own limit.
+        if self._entry.config.on_spend_max != "pause" or limit is None or request.purse:
+            return None
+        left, most = limit - total(self._entry.usage.models).cost_microusd, request.most
+        if most.cost_microusd <= left:
+            return None
+        problem = (
+            f"its next model call may cost {format_cost(most.cost_microusd)}, but only "
+            f"{format_cost(max(0, left))} of --spend-max {format_cost(limit)} is left"
+        )
+        return _Hold("spend_max", problem, "--spend-max COST")
+
+    @property
+    def cause(self) -> Cause | None:
+        """Why calls are held; None if they are not."""
+        return None if self._hold is None else self._hold.cause
+
+    @property
+    def reserve_credits(self) -> int:
+        """The rest of the pause reserve; 0 unless the command is waiting for the operator."""
+        return 0 if self._hold is None else max(0, self._ends_at_uj - self._entry.local_uj)
+
+    @property
+    def notice(self) -> str | None:
+        """Why the command is waiting for the operator, and the remedy; None if it is not."""
+        if self._hold is None or not self.reserve_credits:
+            return None
+        command = f"maxwell fund {self._entry.name} {self._hold.remedy}"
+        return f"paused because {self._hold.problem}; `{command}` lets it continue"
+
+    @property
+    def status(self) -> ExitStatus | None:
+        """The exit status of a command that ends during a hold."""
+        if (hold := self._hold) is None:
+            return None
+        ending = "; its pause reserve ran out" if hold.remedy else ""
+        return ExitStatus("bankrupt", hold.cause, hold.problem + ending)
+
+    def expire(self) -> None:
+        """Gives up the pause reserve, because the command is being stopped."""
+        self._ends_at_uj = 0
+
+    def release(self, cause: Cause) -> None:
+        """Ends a pause for `cause`. A call that still does not fit begins another."""
+        if self._hold is not None and self._hold.cause == cause and self.reserve_credits:
+            if cause == "loop":
+                self._allowed.add(self._hold.conversation)
+            self._hold = None

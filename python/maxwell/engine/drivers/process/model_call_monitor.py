@@ -1,0 +1,96 @@
+"""Warns, while a command runs, about its loops, its spending and its refused model calls."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.observe.loop_format import loop_text, shown_name
+from maxwell.records.model_bill import total
+from maxwell.units import format_cost, format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.model_bill import CallRecord, Loop, ModelBill
+
+WARNING_PERCENT: Final = 80
+WARNINGS_MAX: Final = 5
+"""Limit on the warnings of each kind, because the job chooses its tools and models."""
+REASON_LENGTH_MAX: Final = 400
+
+
+class CallMonitor:
+    """Gives each warning about one command's model calls once.
+
+    Args:
+        entry: the command.
+        publish: receives each warning after it has been added to the command's.
+
+    Attributes:
+        loop: the latest loop, until its conversation makes progress again.
+    """
+
+    def __init__(self, entry: ProcessEntry, publish: Callable[[str], None]) -> None:
+        self._entry = entry
+        self._publish = publish
+        self._subjects: dict[str, set[object]] = {}
+        self.loop: Loop | None = None
+        self._conversation = 0
+
+    def warn(self, kind: str, subject: object, text: str) -> None:
+        """Gives a warning, unless there has been one of this kind about `subject`."""
+        subjects = self._subjects.setdefault(kind, set())
+        if subject not in subjects and len(subjects) < WARNINGS_MAX:
+            subjects.add(subject)
+            self._entry.warnings.append(text)
+            self._publish(text)
+
+    def check_loop(self, call: CallRecord) -> None:
+        """Warns about a loop that will not pause or stop the command."""
+        action, loop = self._entry.config.on_loop, call.loop
+        if loop is None or action == "ignore":
+            if call.conversation == self._conversation:
+                self.loop = None
+            return
+        self.loop, self._conversation = loop, call.conversation
+        if action == "warn" or not loop.is_runaway:
+            advice = "; --on-loop stop ends such a job" if loop.is_runaway else ""
+            self.warn("loop", frozenset(loop.tools), f"possible loop: {loop_text(loop)}{advice}")
+
+    def check_refusal(self, call: CallRecord) -> None:
+        """Warns about a call that was refused for a reason other than funds."""
+        if call.reason:
+            model = shown_name(call.model)
+            reason = "".join(filter(str.isprintable, call.reason[:REASON_LENGTH_MAX]))
+            self.warn("refusal", model, f"a call{model and ' to '}{model} was refused: {reason}")
+
+    def check_spending(self, ceiling_microusd: int | None) -> None:
+        """Warns when most of a limit is spent. `ceiling_microusd` includes a grant's limit."""
+        entry, config = self._entry, self._entry.config
+        usage = entry.usage
+        if config.spend_max_microusd is None:
+            spent, limit, name = total(entry.models).cost_microusd, ceiling_microusd, "its limit of"
+        else:
+            spent, limit = total(usage.models).cost_microusd, config.spend_max_microusd
+            name = "--spend-max"
+        if limit and spent * 100 >= limit * WARNING_PERCENT:
+            text = f"its model calls have cost {format_cost(spent)}, {spent * 100 // limit} % of"
+            self.warn("cost", config.spend_max_microusd, f"{text} {name} {format_cost(limit)}")
+
+    def check_energy(self, budget_uj: int | None) -> None:
+        """Warns when most of `energy_max` is used, or else of a budget that pays for calls."""
+        limit_uj = self._entry.config.energy_max_uj or budget_uj
+        name = "--energy-max" if self._entry.config.energy_max_uj else "its budget of"
+        used_uj = self._entry.usage.used_uj
+        if limit_uj and used_uj * 100 >= limit_uj * WARNING_PERCENT:
+            text = f"it has used {format_energy(used_uj)}, {used_uj * 100 // limit_uj} % of"
+            self.warn("energy", None, f"{text} {name} {format_energy(limit_uj)}")
+
+
+def success_warning(models: Iterable[ModelBill]) -> str | None:
+    """Returns the warning for a command that has exited with 0, if any calls were refused."""
+    if not (refused := total(models).refused):
+        return None
+    calls = "1 model call was" if refused == 1 else f"{refused:,} model calls were"
+    return f"it exited with 0, but {calls} refused, so its work may be incomplete"
