@@ -135,7 +135,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""
     paused: bool = False
-    """Whether the process is paused until it is funded. Its `state` is then `broke`."""
+    """Whether the process is paused until `maxwell fund`. Its `state` is then `broke`."""
     pause_reserve_credits: int = 0
     """The balance at which the process pauses; 0 if it does not pause."""
     limit_reached: bool = False
@@ -246,13 +246,17 @@ class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """A grant ID or token. A narrowed token revokes only that sub-grant."""
 
 
-class Fund(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+class Fund(msgspec.Struct, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request to add credits to a process or an account.
 
     A process is funded from its paying account. An account is funded from the `default` account.
     """
 
-    energy: str
+    energy: str | None = None
+    spend_max: str | None = None
+    """Instead of `energy`: a higher lifetime limit on the cost of a process's model calls."""
+    resume: bool = False
+    """Instead of `energy`: lets a process that `on_loop` has paused continue its loop."""
 
 
 class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):

@@ -131,9 +131,11 @@ def kill(name: str, reason: str | None = None) -> ApiRequest[Process]:
     )
 
 
-def fund(name: str, energy: str) -> ApiRequest[Process]:
-    """Requests a transfer from the paying account to a process's balance."""
-    body = _json(Fund(energy=energy))
+def fund(
+    name: str, energy: str | None, *, spend_max: str | None = None, resume: bool = False
+) -> ApiRequest[Process]:
+    """Requests a transfer to a process's balance, a higher dollar limit or the end of a pause."""
+    body = _json(Fund(energy=energy, spend_max=spend_max, resume=resume))
     return ApiRequest("POST", process_path(name, "/fund"), Process, body, is_idempotent=False)
 
 

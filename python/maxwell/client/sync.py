@@ -299,9 +299,15 @@ class SyncProcess(Handle):
         """Terminates the process."""
         return self._node.ask(requests.kill(self.name, reason))
 
-    def fund(self, energy: str) -> Process:
-        """Transfers energy, such as `2 J`, from the paying account to the process's balance."""
-        return self._node.ask(requests.fund(self.name, energy))
+    def fund(
+        self, energy: str | None = None, *, spend_max: str | None = None, resume: bool = False
+    ) -> Process:
+        """Transfers energy, such as `2 J`, from the paying account to the process's balance.
+
+        Instead, the node's owner can raise the job's limit to `spend_max`, such as `5 USD`, or
+        `resume` a job that `on_loop="pause"` has paused.
+        """
+        return self._node.ask(requests.fund(self.name, energy, spend_max=spend_max, resume=resume))
 
     def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:
         """Sets the process's bid: credits per microjoule, or an urgency from 0 to 1."""

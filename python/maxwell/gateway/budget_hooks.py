@@ -8,6 +8,7 @@ from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
+    from maxwell.gateway.billing_ipc import Reserve
     from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallStep
 
@@ -28,6 +29,11 @@ class PurseOwner:
         A model call that does not fit in the budget may wait for these reservations to be released.
         """
         return NOTHING
+
+    def holds(self, request: Reserve) -> bool:
+        """Returns whether a call must be neither granted nor refused yet. Asked at every poll."""
+        del request
+        return False
 
     def is_committed(self) -> bool:
         """Returns whether all reservations so far are durably stored.

@@ -393,6 +393,14 @@ class Gateway:
         blocked: set[int] = set()
         demand = self._count_calls()
         for request in list(self._waiting.values()):
+            if self._owner.holds(request):
+                if request.mode == "final":
+                    self._waiting_since_ns.setdefault(request.id, time.monotonic_ns())
+                else:  # The call asks again, with a tighter bound.
+                    del self._waiting[request.id]
+                    self._waiting_since_ns.pop(request.id, None)
+                    self._send(Granted(request.id, None))
+                continue
             purse = self._purses.get(request.purse)
             # Small requests do not overtake a waiting one, which could otherwise starve.
             must_wait, funds = request.purse in blocked, None

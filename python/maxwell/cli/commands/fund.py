@@ -1,4 +1,4 @@
-"""`maxwell fund`: adds energy credits to a process's balance."""
+"""`maxwell fund`: adds energy to a process's balance, raises its dollar limit or resumes it."""
 
 from __future__ import annotations
 
@@ -17,20 +17,36 @@ from maxwell.cli.ui.console import print_warning
 
 @click.command()
 @name_argument
-@click.argument("energy")
+@click.argument("energy", required=False)
+@click.option("--spend-max", metavar="COST", help="Raise the job's dollar limit to this total.")
+@click.option("--resume", is_flag=True, help="Let a job that --on-loop paused continue its loop.")
 @json_option
 @node_option
 @common_options
-def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
+def command(
+    *,
+    name: str,
+    energy: str | None,
+    spend_max: str | None,
+    resume: bool,
+    json: bool,
+    node: str | None,
+) -> int:
     """Add energy to a process's balance.
 
     Transfers ENERGY, such as 2J, from the account that pays for the process. A paused process
     resumes once its balance exceeds its pause reserve.
+
+    With --spend-max or --resume instead, the node's owner lets a job's model calls continue.
     """
+    if (energy is None) == (spend_max is None and not resume):
+        raise click.UsageError("specify either ENERGY, or --spend-max or --resume")
     with connect(node) as client:
-        process = client.process(name).fund(energy)
+        process = client.process(name).fund(energy, spend_max=spend_max, resume=resume)
     print_process(process, json=json)
-    if process.paused and process.balance_credits <= process.pause_reserve_credits:
+    if process.outcome is None and process.paused and process.reason:
+        print_warning(f"{name} remains {process.reason}")
+    elif energy and process.paused and process.balance_credits <= process.pause_reserve_credits:
         from maxwell.units import format_energy
 
         shortfall = format_energy(process.pause_reserve_credits - process.balance_credits)

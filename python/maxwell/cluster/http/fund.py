@@ -6,7 +6,7 @@ executing node credit the job. The attempt's bill covers the initial funds and t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.daemon.http.responses import encode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import NodeError
+from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
@@ -78,6 +79,23 @@ class JobFunding:
             raise cluster_timeout_error(f"{row.name!r} was not funded")
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
+    async def allow(self, row: JobRow, operation: messages.Allow) -> api.Process:
+        """Applies a request to a job on this node, and records a new limit for later attempts."""
+        process = (await self._engine.request(operation, messages.ProcessList)).processes[0]
+        if (limit := operation.spend_max_microusd) is None:
+            return process
+        reconciler = self._member.reconciler
+
+        def is_recorded() -> bool:
+            now = reconciler.jobs.get(row.name)
+            return now is None or now.id != row.id or _with_spend_max(now, limit) is now
+
+        reconciler.amend(row.name, row.id, lambda now: _with_spend_max(now, limit))
+        self._member.wake()
+        if not await self._member.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
+            raise cluster_timeout_error(f"the limit of {row.name!r} may not survive a restart")
+        return process
+
     async def _wait_for_start(self, row: JobRow) -> JobRow:
         """Returns a job's latest row, after waiting briefly for the job to leave `reserved`."""
         reconciler = self._member.reconciler
@@ -119,6 +137,15 @@ class JobFunding:
             node, "POST", f"/v1/cluster/jobs/{path}", encode(top_up)
         )
         return _process_decoder.decode(response.body)
+
+
+def _with_spend_max(row: JobRow, limit_microusd: int) -> JobRow:
+    """Returns the job's row with a dollar limit of at least `limit_microusd`."""
+    work: dict[str, Any] = msgspec.json.decode(row.work)
+    if parse_cost_microusd(work["process"]["spend_max"], what="spend_max") >= limit_microusd:
+        return row
+    work["process"]["spend_max"] = format_cost(limit_microusd, exact=True)
+    return replace(row, work=msgspec.json.encode(work).decode())
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:

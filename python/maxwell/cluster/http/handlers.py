@@ -132,7 +132,12 @@ class LocalHandlers(Handlers):
         return await super().kill(request)
 
     async def _process_response(
-        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self,
+        operation: messages.GetProcess
+        | messages.Kill
+        | messages.Give
+        | messages.Allow
+        | messages.Rebid,
     ) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         self._remember_bid(operation, found)
@@ -234,7 +239,12 @@ class ClusterHandlers(LocalHandlers):
         return replace(process, node=node)
 
     async def _process_response(
-        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self,
+        operation: messages.GetProcess
+        | messages.Kill
+        | messages.Give
+        | messages.Allow
+        | messages.Rebid,
     ) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         self._remember_bid(operation, found)
@@ -343,8 +353,14 @@ class ClusterHandlers(LocalHandlers):
         """Adds credits to a process from the paying account on the home node."""
         row = await self._locator.job(request)
         if row is not None:
-            requested = read_funding(await read_json_body(request, api.Fund), row.name)
-            found = await self.funding.fund(row, requested.credits)
+            body = await read_json_body(request, api.Fund)
+            requested = read_funding(body, row.name)
+            if isinstance(requested, messages.Give):
+                found = await self.funding.fund(row, requested.credits)
+            elif (remote := await self._locator.remote_job(request)) is not None:
+                return await self._locator.forward(remote.node, request, encode(body))
+            else:
+                found = await self.funding.allow(row, requested)
             return json_response(self._with_job_details(found, row.node))
         return await self._locator.route_to_owner(request, super().fund)
 

@@ -130,9 +130,9 @@ class JobLocator:
         is_local = row is not None and row.node == self._member.name and row.pid
         return None if is_local else row
 
-    async def forward(self, node: str, request: Request) -> Response:
-        """Forwards a request to a peer."""
-        body = await request.body()
+    async def forward(self, node: str, request: Request, body: bytes | None = None) -> Response:
+        """Forwards a request to a peer. Pass `body` if the request's has already been read."""
+        body = await request.body() if body is None else body
         path = f"{request.url.path}?{request.url.query}"
         response = await self._member.relay.request(node, request.method, path, body)
         return Response(response.body, media_type=response.kind)

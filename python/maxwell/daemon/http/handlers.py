@@ -332,7 +332,12 @@ class Handlers:
             await self._engine.request(messages.ListGrants(), messages.GrantList)
 
     async def _process_response(
-        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self,
+        operation: messages.GetProcess
+        | messages.Kill
+        | messages.Give
+        | messages.Allow
+        | messages.Rebid,
     ) -> Response:
         """Sends an engine request and responds with the resulting process status."""
         return json_response(

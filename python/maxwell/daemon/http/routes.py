@@ -184,7 +184,7 @@ ROUTES: Final[Sequence[Route]] = (
         "fund",
         "POST",
         f"{_PROCESS_PATH}/fund",
-        "Transfer energy to a process from its account",
+        "Transfer energy to a process, raise its dollar limit, or resume it",
         api.Process,
         body=api.Fund,
         error_statuses=(400, 402, 404),

@@ -21,6 +21,7 @@ from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
     DEFAULT_ACCOUNT,
+    Allow,
     Give,
     OpenAccount,
     Rebid,
@@ -29,7 +30,7 @@ from maxwell.daemon.rpc.messages import (
 )
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
-from maxwell.units import PPM, parse_energy_uj
+from maxwell.units import PPM, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -364,8 +365,20 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
     )
 
 
-def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give:
-    """Validates a funding request; raises `ConfigError` (MX1004 to MX1006) if invalid."""
+def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give | Allow:
+    """Validates a funding request; raises `ConfigError` (MX1003 to MX1009) if invalid."""
+    if body.spend_max is not None or body.resume:
+        if is_account or body.energy is not None:
+            raise ConfigError(
+                "spend_max and resume apply only to a process, and cannot be used with energy",
+                code="MX1009",
+                hint="add the energy with a separate request",
+            )
+        cost = body.spend_max
+        limit = None if cost is None else parse_cost_microusd(cost, what="spend_max")
+        return Allow(name, limit, body.resume)
+    if body.energy is None:
+        raise ConfigError("energy: missing", code="MX1003", hint='use a value such as "5 J"')
     credits = parse_energy_uj(body.energy, what="energy")
     if not credits:
         raise ConfigError(

@@ -159,6 +159,14 @@ class Give(msgspec.Struct, frozen=True, tag="give"):
     is_account: bool = False
 
 
+class Allow(msgspec.Struct, frozen=True, tag="allow"):
+    """Raises a process's dollar limit, or lets it continue a loop. Grant holders may not."""
+
+    name: str
+    spend_max_microusd: int | None = None
+    resume: bool = False
+
+
 class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
     """Changes a process's bid."""
 
@@ -300,6 +308,7 @@ Operation: TypeAlias = (
     | SuspendVm
     | ResumeVm
     | Give
+    | Allow
     | Rebid
     | Lease
     | Renew

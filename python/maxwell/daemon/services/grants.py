@@ -279,6 +279,11 @@ class GrantManager:
             ):
                 name = self._resolve_name(holder, name, find)
                 return execute(request.number, replace(operation, name=name))
+            case messages.Allow():
+                raise GrantError(
+                    "only the node's owner can raise a job's limit or resume a looping job",
+                    hint="ask the owner, or run this with MAXWELL_GRANT unset",
+                )
             case _:
                 raise GrantError(
                     "a grant only permits running and managing its own processes",
@@ -363,6 +368,12 @@ class GrantManager:
                 f"cannot pay with both a grant and account {process.account!r}",
                 code="MX1009",
                 hint="omit --account, or unset MAXWELL_GRANT",
+            )
+        if process.on_spend_max == "pause":
+            raise ConfigError(
+                'on_spend_max: "pause" cannot be used with a grant, whose limits cannot be raised',
+                code="MX1009",
+                hint="omit --on-spend-max, or unset MAXWELL_GRANT",
             )
         if process.spend_max_microusd is not None:
             # Narrow the token so that the limit also covers jobs that this process submits.

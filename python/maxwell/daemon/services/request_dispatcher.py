@@ -24,6 +24,7 @@ from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.cluster_rewards import ClusterRewardService
 from maxwell.daemon.services.fleet_resources import FleetResources
 from maxwell.daemon.services.grants import GrantManager
+from maxwell.daemon.services.job_limits import allow
 from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
@@ -106,6 +107,7 @@ _READ_ONLY_REQUESTS: Final = (
 _BALANCE_REQUESTS: Final = (
     messages.Submit,
     messages.Give,
+    messages.Allow,
     messages.ListAccounts,
     messages.OpenAccount,
     messages.CloseAccount,
@@ -386,6 +388,8 @@ class RequestDispatcher:
                 return messages.AccountList([self._accounts.record(name)])
             case messages.Give(name=name, credits=credits):
                 return messages.ProcessList([self._fund(name, credits)])
+            case messages.Allow():
+                return messages.ProcessList([self._allow(operation)])
             case messages.Rebid():
                 return self._rebid(operation)
             case messages.Lease(epoch=epoch, until_ms=until_ms):
@@ -533,6 +537,14 @@ class RequestDispatcher:
         if status.bankrupt_in_ms and status.balance_credits and not status.paused:
             left_ms = status.bankrupt_in_ms * balance // status.balance_credits
         return replace(status, balance_credits=balance, bankrupt_in_ms=left_ms)
+
+    def _allow(self, operation: messages.Allow) -> api.Process:
+        entry = self._require_active(operation.name)
+        has_grant = entry.config.account in self._engine.economy.ledger.grants
+        allow(entry, operation, has_grant=has_grant)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._engine.wake(entry)
+        return process_status(entry)
 
     def _set_reserved(self, name: str, credits: int) -> list[api.Process]:
         entry = self._require_active(name)

@@ -108,14 +108,14 @@ class CallDollars(_CallFunds):
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         super().__init__(ledger, entry)
-        limit = entry.config.spend_max_microusd
-        self._limit = None if limit is None else limit - total(entry.prior.models).cost_microusd
+        self._prior_microusd = total(entry.prior.models).cost_microusd
         self._daily = ledger.daily_limits
         self._payer = ledger.grants.payer_of(self._account)
 
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
-        own = None if self._limit is None else self._limit - self.reserved - self.spent
+        limit = self._entry.config.spend_max_microusd  # The operator can raise it.
+        own = None if limit is None else limit - self._prior_microusd - self.reserved - self.spent
         return Room(own, self._payer_room())
 
     def _payer_room(self, grant_released: int = 0, account_released: int = 0) -> int | None:

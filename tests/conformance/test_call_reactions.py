@@ -1,0 +1,167 @@
+"""A job's model calls cause warnings when they happen, and can pause or stop the job."""
+
+import json
+import signal
+
+import pytest
+
+from conformance import only
+from conformance.deployment import cli
+from conformance.job import Job
+from conformance.modes import DAEMON_MODES
+from conformance.steps import chat, ignore_refusal, one_cent_call, prompt
+from conformance.test_pause import await_paused, status
+from support.program import await_true
+
+LOOP_STEPS = 25
+
+
+def looping_calls():
+    """Returns the calls of a conversation that alternates between two tools, to no avail."""
+    messages, calls = [{"role": "user", "content": prompt(output_tokens=900)}], []
+    for step in range(LOOP_STEPS):
+        function = {"name": ("status", "logs")[step % 2], "arguments": '{"job": "secret"}'}
+        call = {"id": f"call_{step}", "type": "function", "function": function}
+        messages = [
+            *messages,
+            {"role": "assistant", "content": None, "tool_calls": [call]},
+            {"role": "tool", "tool_call_id": call["id"], "content": "No change."},
+        ]
+        calls.append(chat(messages=messages, max_tokens=900))
+    return calls
+
+
+@pytest.mark.slow
+def test_spending_and_refusals_are_warned_about_once(mode):
+    unpriced = ignore_refusal(chat(model="unpriced-model"))
+    plan = [unpriced, unpriced, *[ignore_refusal(one_cent_call())] * 9]
+    result = mode.run(Job(plan, spend_max="0.105USD")).verify("finished")
+    for text in ("call to unpriced-model was refused", "% of --spend-max", "exited with 0, but 2"):
+        assert result.warnings.count(text) == 1
+        assert text in result.summary
+
+
+@pytest.mark.extended
+@only("command")
+def test_warning_precedes_the_next_call(mode):
+    plan = [ignore_refusal(chat(model="unpriced-model")), one_cent_call()]
+    result = mode.run(Job(plan, spend_max="1USD")).verify("finished")
+    lines = (result.run.directory.with_suffix(".run") / "events.jsonl").read_text().splitlines()
+    kinds = [event["event"] for event in map(json.loads, lines)]
+    assert "model_call" in kinds[kinds.index("warning") :]
+    assert result.summary.index("was refused") < result.summary.index("finished after")
+
+
+@pytest.mark.extended
+@only("command", "fleet")
+@pytest.mark.parametrize("option", ["on_loop", "on_spend_max"])
+def test_pause_requires_a_node(mode, option):
+    with pytest.raises(AssertionError, match=f"error: .*{option.replace('_', '.')}.*MX10"):
+        mode.run(Job(spend_max="1USD", **{option: "pause"}))
+
+
+@pytest.mark.extended
+@only(*DAEMON_MODES)
+def test_job_waits_at_its_limit_until_it_is_raised(mode):
+    run = mode.start(Job([one_cent_call()] * 5, spend_max="0.025USD", on_spend_max="pause"))
+    paused = await_paused(mode, run)
+    assert run.invoice.total_microusd == 20_000
+    assert f"maxwell fund {run.name} --spend-max" in paused["warnings"][-1]
+    assert "--spend-max 0.025 USD" in mode.why(run)
+    lowered = cli("fund", run.name, "--spend-max", "0.01USD", "--node", mode.home.state)
+    assert (lowered.code, "can only be raised" in lowered.err) == (2, True)
+
+    mode.home.request("fund", run.name, "--spend-max", "0.035USD")
+    await_true("the held call is sent", lambda: run.invoice.total_microusd == 30_000)
+    await_paused(mode, run)
+    mode.home.request("fund", run.name, "--spend-max", "1USD")
+    run.job = Job(spend_max="1USD")
+    result = mode.wait(run).verify("finished")
+    assert result.statuses == [200] * 5
+    assert not any(line.truncated for line in result.invoice.lines)
+
+
+@pytest.mark.extended
+@only("node")
+def test_held_job_is_stopped_when_its_reserve_runs_out(mode):
+    options = {"spend_max": "0.015USD", "on_spend_max": "pause", "pause_reserve": "5mJ"}
+    result = mode.run(Job([one_cent_call()] * 2, **options)).verify("bankrupt", "spend_max")
+    assert (result.statuses, result.record["limit_reached"]) == ([200], True)
+    assert "its pause reserve ran out" in result.summary
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_raised_limit_survives_a_restart(private_mode):
+    mode = private_mode()
+    options = {"spend_max": "0.015USD", "on_spend_max": "pause", "restart": "always"}
+    run = mode.start(Job([one_cent_call()] * 9, **options))
+    await_paused(mode, run)
+    mode.home.request("fund", run.name, "--spend-max", "0.025USD")
+    await_true("the held call is sent", lambda: len(run.events("call")) == 2)
+    mode.worker.restart(signal.SIGTERM)
+    await_true("the job has restarted", lambda: len(run.events("start")) == 2)
+    await_true("the job is paused", lambda: status(mode, run)["paused"])
+    assert status(mode, run)["spend_max_microusd"] == 25_000
+    assert run.invoice.total_microusd == 20_000
+
+
+@pytest.mark.extended
+def test_looping_job_is_stopped_for_good(mode, mode_name):
+    restart = "always" if mode_name in DAEMON_MODES else None
+    result = mode.run(Job(looping_calls(), spend_max="1USD", on_loop="stop", restart=restart))
+    result.verify("bankrupt", "loop")
+    assert len(result.run.events("start")) == 1
+    assert len(result.invoice.lines) == len(result.statuses) < LOOP_STEPS
+    reason = result.record["reason"]
+    assert all(word in reason for word in ("status", "logs", "USD"))
+    assert "secret" not in reason
+    assert "--on-loop stop" in " ".join(mode.why(result.run).split())
+
+
+@pytest.mark.extended
+@only("command")
+def test_looping_job_is_warned_about_and_not_told_to_spend_more(mode):
+    result = mode.run(Job(looping_calls(), spend_max="0.20USD")).verify("bankrupt", "spend_max")
+    assert result.warnings.count("possible loop") == 1
+    assert "unlikely to help" in result.summary
+    assert "smallest limit" not in result.summary + mode.why(result.run)
+
+
+@pytest.mark.slow
+@only("command")
+def test_loop_can_be_ignored(mode):
+    result = mode.run(Job(looping_calls(), spend_max="1USD", on_loop="ignore")).verify("finished")
+    assert "loop" not in result.warnings
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_looping_job_waits_for_the_operator(mode):
+    run = mode.start(Job(looping_calls(), spend_max="1USD", on_loop="pause"))
+    assert f"maxwell fund {run.name} --resume" in await_paused(mode, run)["reason"]
+    mode.home.request("fund", run.name, "--resume")
+    assert mode.wait(run).verify("finished").statuses == [200] * LOOP_STEPS
+
+
+@pytest.mark.extended
+@only("node")
+def test_grant_holder_cannot_raise_a_limit_or_end_a_pause(mode):
+    grant = mode.home.request("grant", "new", "20MJ", "--spend-max", "2USD").strip()
+    environ = {"MAXWELL_GRANT": grant}
+    run = mode.start(Job(looping_calls(), spend_max="1USD", on_loop="pause", environ=environ))
+
+    def as_holder(name, *arguments):
+        return cli(name, "--node", mode.home.state, *arguments, environ=environ)
+
+    def job():
+        return json.loads(as_holder("ps", "--json").out)[0]
+
+    await_true("the job is paused", lambda: job()["paused"])
+    for flags in (["--resume"], ["--spend-max", "1.5USD"]):
+        assert "only the node's owner" in as_holder("fund", run.name, *flags).err
+    assert as_holder("fund", run.name, "1J").code == 0
+    assert job()["reason"].startswith("paused because it repeated")
+    flags = ("--spend-max", "1USD", "--on-spend-max", "pause")
+    assert "on_spend_max" in as_holder("submit", *flags, "--", "true").err
+    as_holder("kill", run.name)
