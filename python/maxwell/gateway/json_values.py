@@ -12,6 +12,7 @@ TOKENS_MAX: Final = 10**12
 _COMPLEXITY_MAX: Final = 40_000_000
 """Allows the largest responses with embeddings or log probabilities."""
 _CONTAINER_COMPLEXITY: Final = 8
+_NOT_PUNCTUATION: Final = bytes(byte for byte in range(256) if byte not in b"[{:,")
 
 
 def is_too_complex(data: bytes, limit: int = _COMPLEXITY_MAX) -> bool:
@@ -24,8 +25,9 @@ def is_too_complex(data: bytes, limit: int = _COMPLEXITY_MAX) -> bool:
 
 def complexity(data: bytes) -> int:
     """Returns an upper bound on the cost of decoding JSON, in units of one number."""
-    containers = data.count(b"[") + data.count(b"{")
-    return containers * _CONTAINER_COMPLEXITY + data.count(b":") * 4 + data.count(b",")
+    marks = data.translate(None, _NOT_PUNCTUATION)  # One pass over a long history, not four.
+    containers = marks.count(b"[") + marks.count(b"{")
+    return containers * _CONTAINER_COMPLEXITY + marks.count(b":") * 4 + marks.count(b",")
 
 
 def decode(data: bytes) -> object:

@@ -51,17 +51,22 @@ class Fingerprint(NamedTuple):
 def of_action(text: str) -> Fingerprint:
     """Keeps IDs, times and numbers, which select what to act on, but not a count of attempts."""
     edges, middle = _split(text)
-    edges = _ATTEMPT.sub(r"\1", edges)
+    edges = _mask_attempts(edges)
     return _fingerprint(edges, _DIGITS.sub("0", edges), middle)
 
 
 def of_result(text: str) -> Fingerprint:
     """Masks times, counts of attempts and the IDs of requests."""
     edges, middle = _split(text)
-    edges = _ATTEMPT.sub(r"\1", _TIME.sub("#", _ID.sub(_mask_if_noise, edges)))
-    masked, count = _ID.subn("#", edges)
-    similar = masked if count <= _NOISY_IDS_MAX else edges
+    edges, id_count = _ID.subn(_mask_if_noise, edges)
+    edges = _mask_attempts(_TIME.sub("#", edges))
+    similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
     return _fingerprint(edges, similar, middle)._replace(is_error=bool(_ERROR.match(text)))
+
+
+def _mask_attempts(text: str) -> str:
+    is_possible = any(part in text for part in ("ttempt", "try", "Try", "etries", "nonce"))
+    return _ATTEMPT.sub(r"\1", text) if is_possible else text
 
 
 def _mask_if_noise(found: re.Match[str]) -> str:
