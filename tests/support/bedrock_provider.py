@@ -1,0 +1,198 @@
+"""A mock of Amazon Bedrock that verifies signatures without botocore and keeps its own invoice."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import json
+import re
+import struct
+import threading
+import zlib
+from contextlib import contextmanager
+from decimal import Decimal
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from math import ceil
+from urllib.parse import quote, unquote
+
+ACCESS_KEY, SECRET, SESSION, TOKEN = "AKIAFAKE", "fake-secret", "fake-session", "fake-bearer"
+SONNET = "us.anthropic.claude-sonnet-4-5-20250929-v1:0"
+ANSWER = "The Nile."
+OUTPUT_TOKENS, OUTPUT_MAX = 1_000, 64_000
+RATES = {
+    # USD per million tokens: input, output, cache read, 1-hour cache write.
+    "us.anthropic.claude-sonnet-4-5": ("3.3", "16.5", "0.33", "6.6"),
+    "global.anthropic.claude-sonnet-4-5": ("3", "15", "0.3", "6"),
+    "amazon.nova-lite": ("0.06", "0.24", "0.015", "0.06"),
+    "amazon.titan-embed-text-v2": ("0.02", "0", "0", "0"),
+    "meta.llama3-3-70b": ("0.72", "0.72", "0", "0"),
+}
+_AUTHORIZATION = re.compile(
+    r"AWS4-HMAC-SHA256 Credential=(\w+)/(\S+), SignedHeaders=(\S+), Signature=(\w+)"
+)
+
+
+def message(kind, payload, message_type="event"):
+    """Encodes one message of an event stream."""
+    fields = {":message-type": message_type, f":{message_type}-type": kind}
+    headers = b"".join(
+        bytes([len(name)]) + name.encode() + struct.pack(">BH", 7, len(value)) + value.encode()
+        for name, value in fields.items()
+    )
+    body = json.dumps(payload).encode()
+    data = struct.pack(">II", len(headers) + len(body) + 16, len(headers))
+    data += struct.pack(">I", zlib.crc32(data)) + headers + body
+    return data + struct.pack(">I", zlib.crc32(data))
+
+
+def chunk(event):
+    return message("chunk", {"bytes": base64.b64encode(json.dumps(event).encode()).decode()})
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: Bedrock
+
+    def log_message(self, *_):
+        pass
+
+    def reply(self, value, status=200):
+        is_stream = isinstance(value, list)
+        data = b"".join(value) if is_stream else json.dumps(value).encode()
+        kind = "application/vnd.amazon.eventstream" if is_stream else "application/json"
+        self.send_response(status)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
+
+    def signed_region(self, data):
+        """Returns the region of a valid signature, `token` for a valid token, or None."""
+        if self.headers["Authorization"] == f"Bearer {TOKEN}":
+            return "token"
+        match = _AUTHORIZATION.fullmatch(self.headers["Authorization"] or "")
+        if (
+            match is None
+            or match[1] != ACCESS_KEY
+            or not match[2].endswith("/bedrock/aws4_request")
+        ):
+            return None
+        names = match[3].split(";")
+        required = {"host", *(n.lower() for n in self.headers if n.lower().startswith("x-amz-"))}
+        if self.headers["X-Amz-Security-Token"] != SESSION or not required <= set(names):
+            return None
+        headers = "".join(f"{name}:{self.headers[name]}\n" for name in names)
+        canonical = ["POST", quote(self.path), "", headers, match[3], _sha256(data)]
+        digest = _sha256("\n".join(canonical).encode())
+        text = "\n".join(["AWS4-HMAC-SHA256", self.headers["X-Amz-Date"], match[2], digest])
+        key = f"AWS4{SECRET}".encode()
+        for part in (*match[2].split("/"), text):
+            key = hmac.digest(key, part.encode(), "sha256")
+        return match[2].split("/")[1] if key.hex() == match[4] else None
+
+    def do_POST(self):
+        data = self.rfile.read(int(self.headers["Content-Length"]))
+        if (region := self.signed_region(data)) is None:
+            return self.reply({"__type": "InvalidSignatureException", "message": "no"}, 403)
+        _, _, model, operation = map(unquote, self.path.split("/"))
+        self.server.requests.append((region, model, operation, str(self.headers)))
+        body = json.loads(data)
+        if operation == "count-tokens":
+            return self.reply({"inputTokens": len(data) // 4})
+        limit = body.get("inferenceConfig", {}).get("maxTokens") or body.get("max_tokens")
+        model_max = 10_000 if "nova" in model else OUTPUT_MAX
+        if (limit or 0) > model_max:
+            text = f"The maximum tokens you requested exceeds the model limit of {model_max}."
+            return self.reply({"__type": "ValidationException", "message": text}, 400)
+        output = 0 if "embed" in model else min(limit or OUTPUT_TOKENS, OUTPUT_TOKENS)
+        cached = (40, 20) if b'"ttl"' in data else (0, 0)
+        counts = (len(data) // 4, output, *cached)
+        rates = next(rates for name, rates in RATES.items() if name in model)
+        self.server.invoice.append(
+            ceil(sum(Decimal(r) * n for r, n in zip(rates, counts, strict=True)))
+        )
+        is_stream = operation.endswith("stream")
+        if b"FAIL" in data:
+            error = message("modelStreamErrorException", {"message": "broken"}, "exception")
+            return self.reply([error])
+        if "embed" in model:
+            return self.reply({"embedding": [0.5], "inputTextTokenCount": counts[0]})
+        if operation.startswith("converse"):
+            return self.reply(_converse(counts, is_stream, message))
+        if "nova" in model:
+            return self.reply(_converse(counts, is_stream, lambda kind, x: chunk({kind: x})))
+        if "anthropic" in model:
+            return self.reply(_anthropic(counts, is_stream))
+        usage = {"prompt_token_count": counts[0], "generation_token_count": output}
+        return self.reply({"generation": ANSWER, **usage})
+
+
+def _sha256(data):
+    return hashlib.sha256(data).hexdigest()
+
+
+def _converse(counts, is_stream, encode):
+    names = ("inputTokens", "outputTokens", "cacheReadInputTokens", "cacheWriteInputTokens")
+    usage = dict(zip(names, counts, strict=True)) | {"totalTokens": sum(counts)}
+    usage["cacheDetails"] = [{"ttl": "1h", "inputTokens": counts[3]}]
+    stop = {"stopReason": "end_turn" if counts[1] == OUTPUT_TOKENS else "max_tokens"}
+    if not is_stream:
+        reply = {"role": "assistant", "content": [{"text": ANSWER}]}
+        return {"output": {"message": reply}, "usage": usage, **stop}
+    return [
+        encode("messageStart", {"role": "assistant"}),
+        encode("contentBlockDelta", {"contentBlockIndex": 0, "delta": {"text": ANSWER}}),
+        encode("messageStop", stop),
+        encode("metadata", {"usage": usage, "metrics": {"latencyMs": 1}}),
+    ]
+
+
+def _anthropic(counts, is_stream):
+    names = ("input", "output", "cache_read_input", "cache_creation_input")
+    usage = {f"{name}_tokens": count for name, count in zip(names, counts, strict=True)}
+    text = {"type": "text", "text": ANSWER}
+    reply = {"id": "m", "type": "message", "role": "assistant", "model": "claude-sonnet-4-5"}
+    if not is_stream:
+        return reply | {"content": [text], "stop_reason": "end_turn", "usage": usage}
+    metrics = {"inputTokenCount": counts[0], "outputTokenCount": counts[1]}
+    start = reply | {"content": [], "usage": usage | {"output_tokens": 1}}
+    end = {"delta": {"stop_reason": "end_turn"}, "usage": {"output_tokens": counts[1]}}
+    events = [
+        {"type": "message_start", "message": start},
+        {"type": "content_block_start", "index": 0, "content_block": text},
+        {"type": "message_delta", **end},
+        {"type": "message_stop", "amazon-bedrock-invocationMetrics": metrics},
+    ]
+    return [chunk(event) for event in events]
+
+
+class Bedrock(ThreadingHTTPServer):
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.invoice = []
+        """The cost of each call in micro-dollars."""
+        self.requests = []
+
+    def environ(self, *, has_token=False):
+        keys = {
+            "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+            "AWS_SESSION_TOKEN": SESSION,
+        }
+        return ({"AWS_BEARER_TOKEN_BEDROCK": TOKEN} if has_token else keys) | {
+            "AWS_DEFAULT_REGION": "us-east-1",
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "AWS_ENDPOINT_URL_BEDROCK_RUNTIME": f"http://127.0.0.1:{self.server_port}",
+        }
+
+
+@contextmanager
+def serving_bedrock():
+    with Bedrock() as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
