@@ -168,5 +168,5 @@ def _likeness(known: Place, previous: Place) -> int:
 
     Compaction and sliding windows move a step. Some agents instead shorten earlier results.
     """
-    is_unmoved = (known.opening, known.index) == (previous.opening, previous.index)
+    is_unmoved = (known.opening, known.position) == (previous.opening, previous.position)
     return 2 * is_unmoved + (known.result == previous.result)

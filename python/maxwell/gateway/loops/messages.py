@@ -91,10 +91,11 @@ def _tool_call(call: Json) -> ToolCall:
 
 def _strings(value: object, depth: int) -> Iterator[str]:
     for item in as_list(value):
-        if not isinstance(item, dict) or depth == _DEPTH_MAX:
+        fields = as_object(item)
+        if not fields or depth == _DEPTH_MAX:
             yield _encode(item)
             continue
-        for key, inner in as_object(item).items():
+        for key, inner in fields.items():
             if key in _DATA_KEYS:
                 yield _encode(inner)
             elif key not in _ENVELOPE_KEYS:

@@ -28,13 +28,13 @@ class Place(NamedTuple):
 
     Attributes:
         opening: a hash of the first message after the system prompt.
-        index: the position of the action in the history.
+        position: the index of the action in the history.
         action: a hash of the action and its call IDs; 0 before the model's first action.
         result: a hash of the result.
     """
 
     opening: int
-    index: int
+    position: int
     action: int
     result: int
 
@@ -72,13 +72,13 @@ def latest_step(operation: str, body: Json) -> Step | None:
     if operation not in _OPERATIONS or not history:
         return None
     if isinstance(history[0], str):
-        history = [{"content": history[0]}]
+        history = as_list({"content": history[0]})
     openings = [m for m in as_objects(history[:8]) if m.get("role") not in ("system", "developer")]
     opening = _hash(content_text(openings[:1]))
     # A request may end with the start of the reply that it wants.
     end = _run_start(history, len(history), from_model=True) or len(history)
     last = _span(history, end, opening)
-    previous = _span(history, last.place.index, opening).place
+    previous = _span(history, last.place.position, opening).place
     named = as_text(as_object(body.get("conversation")).get("id", body.get("conversation")))
     reference = named or as_text(
         body.get("previous_response_id") or as_object(body.get("thread")).get("previous_message_id")
