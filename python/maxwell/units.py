@@ -194,13 +194,15 @@ def parse_daily_cost_microusd(text: object, *, what: str) -> int:
     5000000
     """
     amount, count = _PER_DAY.subn("", text.rstrip()) if isinstance(text, str) else ("", 0)
+    hint = 'use a value such as "5USD/day"'
     if not count or "/" in amount:
-        raise ConfigError(
-            f"{what}: expected an amount per day: {str(text)[:80]!r}",
-            code="MX1005",
-            hint='use a value such as "5USD/day"',
-        )
-    return parse_cost_microusd(amount, what=what)
+        message = f"{what}: expected an amount per day: {str(text)[:80]!r}"
+        raise ConfigError(message, code="MX1005", hint=hint)
+    try:
+        return parse_cost_microusd(amount, what=what)
+    except ConfigError as error:
+        error.hint = hint
+        raise
 
 
 def format_daily_cost(microusd: int) -> str:

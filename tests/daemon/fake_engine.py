@@ -173,7 +173,11 @@ class FakeEngine:
     def _dispatch(self, operation: messages.Operation) -> messages.Result:
         known = self.processes
         name = getattr(operation, "name", None)
-        is_account = getattr(operation, "is_account", isinstance(operation, messages.CloseAccount))
+        is_account = getattr(
+            operation,
+            "is_account",
+            isinstance(operation, messages.CloseAccount | messages.LimitAccount),
+        )
         if name is not None and not is_account and name not in known:
             return messages.ErrorResult("MX2002", f"no process {name!r}", "`maxwell ps --all`")
         match operation:
@@ -225,7 +229,7 @@ class FakeEngine:
                 return messages.GrantMade(api.MadeGrant(token="grant", grant=GRANT))
             case messages.ListGrants() | messages.Revoke():
                 return messages.GrantList([GRANT])
-            case messages.CloseAccount(name=name):
+            case messages.CloseAccount(name=name) | messages.LimitAccount(name=name):
                 return messages.AccountList([self.accounts[name]])
             case messages.OpenAccount(account=account):
                 self.accounts[account.name] = api.Account(

@@ -26,6 +26,7 @@ BODIES = {
     "bid": {"urgency": 0.5},
     "open_account": {"name": "alice", "share": "10 %"},
     "fund_account": {"energy": "1 J"},
+    "limit_account": {"spend_max": "5 USD/day"},
     "make_grant": {"energy": "5 J", "holder": "alice"},
     "revoke_grant": {"grant": "00aa"},
     "take_upload": b"text",
@@ -65,9 +66,7 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     requires_vm = ("vm", "directory", "delete_directory")  # See conformance/test_tenant_vms.py.
     for name in [*(operations.keys() - {*last, *requires_vm, "events"}), *last]:
         method, path, operation = operations[name]
-        url = path.replace(
-            "{name}", "default" if name in {"fund_account", "close_account"} else "a"
-        )
+        url = path.replace("{name}", "default" if name.endswith("_account") else "a")
         url = url.replace("{digest}", UPLOADED)
         body = BODIES.get(name)
         assert (body is not None) == ("requestBody" in operation), name

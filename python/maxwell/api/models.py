@@ -177,6 +177,12 @@ class Account(msgspec.Struct, kw_only=True, frozen=True):
     """The account's share of the node's income."""
     processes: int
     """Number of active processes that the account pays for."""
+    daily_spend_max_microusd: int | None = None
+    """The limit on the cost of model calls per UTC day, shared with the account's grants."""
+    spent_today_microusd: int = 0
+    """The cost of model calls on the current UTC day, without those in flight."""
+    resets_at: str = ""
+    """When `spent_today_microusd` returns to zero, in ISO 8601 format."""
     node: str | msgspec.UnsetType = msgspec.UNSET
     """The node that holds the credits; set only for the operator of a cluster."""
 
@@ -189,6 +195,15 @@ class NewAccount(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Share of the node's income, deducted from the `default` account's share."""
     funds: str = "0 J"
     """Opening balance, transferred from the `default` account."""
+    spend_max: str | None = None
+    """Daily limit on the cost of model calls, such as `5 USD/day`."""
+
+
+class AccountLimit(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """A request to change an account's daily limit."""
+
+    spend_max: str | None
+    """The new limit, such as `5 USD/day`; null removes the limit."""
 
 
 class Grant(msgspec.Struct, kw_only=True, frozen=True):

@@ -128,11 +128,22 @@ class AsyncNode:
         """Lists the node's accounts."""
         return await self.ask(requests.accounts())
 
-    async def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
-        """Opens an account that receives `share` of the node's income."""
+    async def open_account(
+        self, name: str, *, share: str = "0 %", funds: str = "0 J", spend_max: str | None = None
+    ) -> Account:
+        """Opens an account that receives `share` of the node's income.
+
+        `spend_max` is a daily limit on the cost of its model calls, such as `"5 USD/day"`.
+        """
         return await self.ask(
-            requests.open_account(NewAccount(name=name, share=share, funds=funds))
+            requests.open_account(
+                NewAccount(name=name, share=share, funds=funds, spend_max=spend_max)
+            )
         )
+
+    async def limit_account(self, name: str, spend_max: str | None) -> Account:
+        """Sets an account's daily limit, such as `"5 USD/day"`; None removes it."""
+        return await self.ask(requests.limit_account(name, spend_max))
 
     async def close_account(self, name: str) -> Account:
         """Closes an account and moves its balance to the `default` account."""

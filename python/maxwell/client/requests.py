@@ -12,6 +12,7 @@ import msgspec
 from maxwell.api.models import (
     API,
     Account,
+    AccountLimit,
     Bid,
     Change,
     Error,
@@ -158,6 +159,12 @@ def fund_account(name: str, energy: str) -> ApiRequest[Account]:
     """Requests a transfer from the `default` account to the named account."""
     path = f"{API}/accounts/{quote(name, safe='')}/fund"
     return ApiRequest("POST", path, Account, _json(Fund(energy=energy)), is_idempotent=False)
+
+
+def limit_account(name: str, spend_max: str | None) -> ApiRequest[Account]:
+    """Requests a new daily limit for an account; None removes the limit."""
+    path = f"{API}/accounts/{quote(name, safe='')}/limit"
+    return ApiRequest("POST", path, Account, _json(AccountLimit(spend_max=spend_max)))
 
 
 def close_account(name: str) -> ApiRequest[Account]:

@@ -127,9 +127,22 @@ class SyncNode:
         """Lists the node's accounts."""
         return self.ask(requests.accounts())
 
-    def open_account(self, name: str, *, share: str = "0 %", funds: str = "0 J") -> Account:
-        """Opens an account that receives `share` of the node's income."""
-        return self.ask(requests.open_account(NewAccount(name=name, share=share, funds=funds)))
+    def open_account(
+        self, name: str, *, share: str = "0 %", funds: str = "0 J", spend_max: str | None = None
+    ) -> Account:
+        """Opens an account that receives `share` of the node's income.
+
+        `spend_max` is a daily limit on the cost of its model calls, such as `"5 USD/day"`.
+        """
+        return self.ask(
+            requests.open_account(
+                NewAccount(name=name, share=share, funds=funds, spend_max=spend_max)
+            )
+        )
+
+    def limit_account(self, name: str, spend_max: str | None) -> Account:
+        """Sets an account's daily limit, such as `"5 USD/day"`; None removes it."""
+        return self.ask(requests.limit_account(name, spend_max))
 
     def close_account(self, name: str) -> Account:
         """Closes an account and moves its balance to the `default` account."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from maxwell.config.reward_prices import resolve_prices
-from maxwell.config.schema import AccountConfig, ProcessConfig
+from maxwell.config.schema import CPU_BUDGET_UJ_DEFAULT, AccountConfig, ProcessConfig
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -24,6 +24,7 @@ class AccountDraft(NamedTuple):
     name: str
     funds_uj: int | None
     income_share_ppm: int
+    daily_spend_max_microusd: int | None
 
 
 def read_account(table: Table) -> AccountDraft:
@@ -36,6 +37,7 @@ def read_account(table: Table) -> AccountDraft:
         name=table.name(),
         funds_uj=table.energy_uj("funds", default=None),
         income_share_ppm=table.ratio("income_share", default=0, scale=1_000_000),
+        daily_spend_max_microusd=table.daily_cost_microusd("spend_max"),
     )
 
 
@@ -79,6 +81,10 @@ def resolve_funds(
         if share is None and not draft.has_explicit_funds:
             by_default.append(draft.config.name)
         config = draft.config
+        is_limited = account is not None and account.daily_spend_max_microusd is not None
+        is_funded = draft.has_explicit_funds or config.top_up or config.default_budget_uj
+        if is_limited and config.command and not is_funded:
+            config = msgspec.structs.replace(config, default_budget_uj=CPU_BUDGET_UJ_DEFAULT)
         if share is not None:
             # Only an account with income can refill a process beyond its share.
             budget_uj = config.default_budget_uj if account and account.income_share_ppm else None
@@ -94,6 +100,7 @@ def resolve_funds(
             name=a.name,
             funds_uj=sums[a.name] if a.funds_uj is None else a.funds_uj,
             income_share_ppm=a.income_share_ppm,
+            daily_spend_max_microusd=a.daily_spend_max_microusd,
         )
         for a in accounts
     ]

@@ -7,7 +7,8 @@ These defaults depend on other keys:
 - Process `funds`: 20 J. If its account sets `funds`, an equal share of the unclaimed amount,
   rounded down. If the budget is too small, an equal share of the remaining budget.
 - A process with `energy_max` or `spend_max` but no `funds`: its account also holds a default budget
-  (`energy_max`, otherwise 10 kJ), from which it refills the process's balance.
+  (`energy_max`, otherwise 10 kJ), from which it refills the process's balance. The same applies to
+  a command whose account sets `spend_max`.
 - `budget` without `power`: the sum of all initial funds and escrows.
 - Sponsor `escrow`: the sum over its rewards of price times expected `results`.
 - `cells`: one per available CPU, or 1 in deterministic mode, whose results must not depend on the
@@ -62,7 +63,7 @@ DIGITS_MAX: Final = 64
 """Digit limit for converting a reward option to an integer count or bound."""
 
 _TOP_LEVEL_KEYS = ("node", "heat", "account", "sponsor", "reward", "request", "model", "process")
-_ACCOUNT_KEYS = ("name", "funds", "income_share")
+_ACCOUNT_KEYS = ("name", "funds", "income_share", "spend_max")
 _SPONSOR_KEYS = ("name", "escrow")
 _REWARD_TABLE_KEYS = ("sponsor", "name", "resolver", *REWARD_KEYS)
 _REQUEST_KEYS = (

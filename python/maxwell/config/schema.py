@@ -122,6 +122,8 @@ class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Initial funds; 1 µJ is one credit."""
     income_share_ppm: int = 0
     """This account's share of the credits minted each epoch under a power cap."""
+    daily_spend_max_microusd: int | None = None
+    """The limit on the cost of its processes' model calls per UTC day."""
 
 
 class SponsorConfig(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,6 +24,7 @@ from maxwell.units import (
     format_power,
     parse_bytes,
     parse_cost_microusd,
+    parse_daily_cost_microusd,
     parse_duration_ns,
     parse_energy_uj,
     parse_power_mw,
@@ -322,6 +323,10 @@ class Table:
     def cost_microusd(self, key: str) -> int | None:
         """Returns an amount of money in millionths of a dollar, or None."""
         return self._quantity(key, parse_cost_microusd, format_cost, default=None, minimum=0)
+
+    def daily_cost_microusd(self, key: str) -> int | None:
+        """Returns an amount of money per day in millionths of a dollar, or None."""
+        return self._quantity(key, parse_daily_cost_microusd, format_cost, default=None, minimum=0)
 
     def power_mw(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
         """Returns a power in milliwatts, or the default."""

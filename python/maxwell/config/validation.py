@@ -368,6 +368,12 @@ def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
                     f"request {rule.name!r}: secret_headers: {header[:80]!r} is ignored, because "
                     f"{other[:80]!r} names the same header"
                 )
+    warnings += [
+        f"account {account.name!r}: spend_max counts only this run's calls; submit the fleet to a "
+        "node to share the daily limit between runs"
+        for account in fleet.accounts
+        if account.daily_spend_max_microusd is not None
+    ]
     node = fleet.node
     if node.cells_missing:
         warnings.append(

@@ -219,6 +219,8 @@ def open_books(
     for account in fleet.accounts:
         ledger.open_account(account.name)
         ledger.fund_account(account.name, account.funds_uj)
+        if account.daily_spend_max_microusd is not None:
+            ledger.daily_limits.set_limit(account.name, account.daily_spend_max_microusd)
     for sponsor in fleet.sponsors:
         ledger.open_sponsor(sponsor.name)
         ledger.fund_sponsor(sponsor.name, sponsor.escrow_uj)

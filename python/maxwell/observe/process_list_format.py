@@ -9,7 +9,7 @@ from maxwell.observe.batch_format import batch_lines, batch_summary, cost_column
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, price, seconds, share, watts
 from maxwell.observe.status_text import exit_text, outcome_label, state_label
-from maxwell.units import format_cost
+from maxwell.units import format_cost, format_daily_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -94,6 +94,14 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
         Column(title="share", cells=[share(a.share_ppm / 1e6) for a in accounts], rank=1),
         Column(title="processes", cells=[f"{a.processes:,}" for a in accounts], rank=2),
     ]
+    limits = [account.daily_spend_max_microusd for account in accounts]
+    has_limits = any(limit is not None for limit in limits)
+    if has_limits or any(account.spent_today_microusd for account in accounts):
+        spent = [format_cost(account.spent_today_microusd) for account in accounts]
+        columns.append(Column(title="today", cells=spent, rank=0))
+    if has_limits:
+        cells = ["–" if limit is None else format_daily_cost(limit) for limit in limits]
+        columns.append(Column(title="limit", cells=cells, rank=0))
     if any(account.node for account in accounts):
         nodes = [account.node or "–" for account in accounts]
         columns.append(Column(title="node", cells=nodes, rank=1, justify="left"))

@@ -162,9 +162,15 @@ class Hypervisor:
         self._views: dict[str, ProcessView] = {}
         self.report: Report | None = None
 
-    def account(self, name: str, *, funds: Quantity, income_share: float = 0.0) -> None:
-        """Adds an account that funds processes; see `spawn(account=…)`."""
-        self._accounts.append({"name": name, "funds": funds, "income_share": income_share})
+    def account(
+        self, name: str, *, funds: Quantity, income_share: float = 0.0, spend_max: str | None = None
+    ) -> None:
+        """Adds an account that funds processes; see `spawn(account=…)`.
+
+        `spend_max` limits the cost of its model calls per UTC day of this run, as in `"5 USD/day"`.
+        """
+        limit = {} if spend_max is None else {"spend_max": spend_max}
+        self._accounts.append({"name": name, "funds": funds, "income_share": income_share, **limit})
 
     def sponsor(self, name: str, *, escrow: Quantity) -> None:
         """Adds a sponsor: an account, funded with `escrow`, that pays rewards for results."""

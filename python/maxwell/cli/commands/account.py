@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Account
 
 
-@click.group(subcommand_metavar="new|ls|fund|close|supply ...")
+@click.group(subcommand_metavar="new|ls|fund|limit|close|supply ...")
 @common_options
 def command() -> None:
     """Manage the accounts that pay for a node's processes.
@@ -40,13 +40,20 @@ def command() -> None:
     metavar="ENERGY",
     help="Initial balance, transferred from the `default` account.",
 )
+@click.option(
+    "--spend-max",
+    metavar="COST/day",
+    help="Daily limit on the cost of the account's model calls, such as 5USD/day.",
+)
 @json_option
 @node_option
 @common_options
-def new(*, name: str, share: str, funds: str, json: bool, node: str | None) -> int:
+def new(
+    *, name: str, share: str, funds: str, spend_max: str | None, json: bool, node: str | None
+) -> int:
     """Open an account."""
     with connect(node) as client:
-        _show([client.open_account(name, share=share, funds=funds)], json=json)
+        _show([client.open_account(name, share=share, funds=funds, spend_max=spend_max)], json=json)
     return 0
 
 
@@ -55,7 +62,7 @@ def new(*, name: str, share: str, funds: str, json: bool, node: str | None) -> i
 @node_option
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
-    """List the accounts."""
+    """List the accounts, with the cost of today's model calls."""
     with connect(node) as client:
         accounts = client.accounts()
     if json:
@@ -75,6 +82,22 @@ def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
     """Transfer energy from the `default` account to another account."""
     with connect(node) as client:
         _show([client.fund_account(name, energy)], json=json)
+    return 0
+
+
+@command.command()
+@click.argument("name")
+@click.argument("spend_max", metavar="COST/day|none")
+@json_option
+@node_option
+@common_options
+def limit(*, name: str, spend_max: str, json: bool, node: str | None) -> int:
+    """Set an account's daily limit on model calls, such as 5USD/day, or remove it with `none`.
+
+    All jobs of the account and of its grants share the limit, which resets at 00:00 UTC.
+    """
+    with connect(node) as client:
+        _show([client.limit_account(name, None if spend_max == "none" else spend_max)], json=json)
     return 0
 
 

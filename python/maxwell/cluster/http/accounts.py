@@ -14,10 +14,16 @@ from maxwell.api import models as api
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
 from maxwell.cluster.http.account_home_lookup import home_down_error
+from maxwell.cluster.http.daily_limits import check_can_limit
 from maxwell.daemon.http.grant_auth import read_grant_terms
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.http.routes import ROUTES
-from maxwell.daemon.http.validation import read_account, read_funding, read_json_body
+from maxwell.daemon.http.validation import (
+    read_account,
+    read_daily_limit,
+    read_funding,
+    read_json_body,
+)
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.grants.token import PREFIX
@@ -83,6 +89,17 @@ class AccountHandlers:
         operation = read_funding(body, name, is_account=True)
         return json_response(
             await self._apply(node, operation, requests.fund_account(name, body.energy))
+        )
+
+    async def limit_account(self, request: Request) -> Response:
+        """Sets or removes an account's daily limit on its home node."""
+        body = await read_json_body(request, api.AccountLimit)
+        node, name = await self._homes.of_account(request.path_params["name"])
+        operation = messages.LimitAccount(name, read_daily_limit(body.spend_max))
+        if operation.daily_microusd is not None:
+            check_can_limit(self._member, node, name)
+        return json_response(
+            await self._apply(node, operation, requests.limit_account(name, body.spend_max))
         )
 
     async def close_account(self, request: Request) -> Response:

@@ -14,6 +14,12 @@ from msgspec.structs import replace
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
+from maxwell.cluster.http.daily_limits import (
+    check_can_limit,
+    forwarded_command_error,
+    portable_commands,
+    stays_home_text,
+)
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.spec import (
@@ -32,6 +38,7 @@ from maxwell.config.cores import check_cores
 from maxwell.config.job_rules import requests_vm
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.name_generator import NameGenerator
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.errors import ConfigError, MaxwellError, VmError
 
 if TYPE_CHECKING:
@@ -126,6 +133,11 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
+        if account := await self._limited_account(submission):
+            if directory is not None:
+                raise forwarded_command_error(account, self._member.name)
+            warning = f"{stays_home_text(account, self._member.name)}, and nothing is carried"
+            return await self._submit_pinned(submission, warnings=(warning,))
         if is_plain_vm(submission) and not REQUEST_GRANT.get():
             job = await self._prepare_vm(submission)
             if isinstance(job, str):
@@ -135,6 +147,23 @@ class SubmissionRouter:
         if job.parsed.processes[0].is_template:
             return await self._submit_pinned(job.spec, batch_template=job.row)
         return await self._start(job, submission, directory)
+
+    async def _limited_account(self, submission: api.Submission) -> str:
+        """Returns the account whose daily limit pins a command that could move, if there is one."""
+        process = submission.process or {}
+        could_move = "command" in process and (submission.carry or is_plain_vm(submission))
+        account = process.get("account", DEFAULT_ACCOUNT)
+        if not could_move or not isinstance(account, str):
+            return ""
+        return account if await self._member.billing.has_daily_limit(account) else ""
+
+    async def _check_fleet_limits(self, submission: api.Submission) -> None:
+        """Rejects a fleet that sets a daily limit which an unfinished job could escape."""
+        member = self._member
+        if portable_commands(member, member.name):
+            for account in (await to_submit_request(submission, self._uploads)).accounts:
+                if account.daily_spend_max_microusd is not None:
+                    check_can_limit(member, member.name, account.name)
 
     async def _prepare_vm(self, submission: api.Submission) -> _PreparedJob | str:
         """Prepares a VM without `--carry` as a cluster job, or returns why it must be pinned."""
@@ -270,6 +299,7 @@ class SubmissionRouter:
         """Submits a pinned process or a batch to the engine, under a cluster-wide unique name."""
         process, pinned = submission.process, self._member.pinned
         if process is None:
+            await self._check_fleet_limits(submission)
             return await self._submit_local(submission)
         config = (await to_submit_request(submission, self._uploads)).processes[0]
         if config.index:

@@ -79,6 +79,14 @@ class RemoteBilling:
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return sum(item.balance_credits for item in listing.accounts if item.name == account)
 
+    async def has_daily_limit(self, account: str) -> bool:
+        """Returns whether an account on this node has a daily limit."""
+        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
+        return any(
+            item.name == account and item.daily_spend_max_microusd is not None
+            for item in listing.accounts
+        )
+
     async def reserve(self, account: str, credits: int) -> str:
         """Reserves energy for one run of a job on another node, and returns the grant ID.
 

@@ -34,6 +34,7 @@ from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
     read_account,
     read_bid,
+    read_daily_limit,
     read_funding,
     read_json_body,
     read_submission,
@@ -250,6 +251,13 @@ class Handlers:
     async def fund_account(self, request: Request) -> Response:
         fund = await read_json_body(request, api.Fund)
         operation = read_funding(fund, _name(request), is_account=True)
+        return json_response(
+            (await self._engine.request(operation, messages.AccountList)).accounts[0]
+        )
+
+    async def limit_account(self, request: Request) -> Response:
+        body = await read_json_body(request, api.AccountLimit)
+        operation = messages.LimitAccount(_name(request), read_daily_limit(body.spend_max))
         return json_response(
             (await self._engine.request(operation, messages.AccountList)).accounts[0]
         )

@@ -257,6 +257,15 @@ ROUTES: Final[Sequence[Route]] = (
         error_statuses=(400, 402, 404),
     ),
     Route(
+        "limit_account",
+        "POST",
+        f"{_ACCOUNT_PATH}/limit",
+        "Set or remove an account's daily limit on the cost of model calls",
+        api.Account,
+        body=api.AccountLimit,
+        error_statuses=(400, 404, 409),
+    ),
+    Route(
         "close_account",
         "DELETE",
         _ACCOUNT_PATH,

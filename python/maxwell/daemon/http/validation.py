@@ -30,7 +30,7 @@ from maxwell.daemon.rpc.messages import (
 )
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
-from maxwell.units import PPM, parse_cost_microusd, parse_energy_uj
+from maxwell.units import PPM, parse_cost_microusd, parse_daily_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -352,6 +352,7 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
         if users[account.name] == 1
         and opening.get(account.name) == account.funds_uj
         and not account.income_share_ppm
+        and account.daily_spend_max_microusd is None
     }
     return msgspec.structs.replace(
         fleet,
@@ -432,8 +433,14 @@ def read_account(body: NewAccount) -> OpenAccount:
             name=body.name,
             funds_uj=parse_energy_uj(body.funds, what="funds"),
             income_share_ppm=_scaled("share", share, PPM, maximum=PPM),
+            daily_spend_max_microusd=read_daily_limit(body.spend_max),
         )
     )
+
+
+def read_daily_limit(text: str | None) -> int | None:
+    """Validates an account's `spend_max`; raises `ConfigError` (MX1005, MX1006) if invalid."""
+    return None if text is None else parse_daily_cost_microusd(text, what="spend_max")
 
 
 def _scaled(key: str, value: float | Decimal, scale: int, *, maximum: int, minimum: int = 0) -> int:

@@ -219,6 +219,13 @@ class OpenAccount(msgspec.Struct, frozen=True, tag="open"):
     account: AccountConfig
 
 
+class LimitAccount(msgspec.Struct, frozen=True, tag="limit_account"):
+    """Sets or removes an account's daily limit on the cost of model calls."""
+
+    name: str
+    daily_microusd: int | None
+
+
 class CloseAccount(msgspec.Struct, frozen=True, tag="close_account"):
     """Closes an unused account."""
 
@@ -316,6 +323,7 @@ Operation: TypeAlias = (
     | WriteStdin
     | ListAccounts
     | OpenAccount
+    | LimitAccount
     | CloseAccount
     | MakeGrant
     | ListGrants

@@ -78,12 +78,20 @@ class AccountManager:
         """Returns the status of one account."""
         groups = self._engine.processes.by_account.items()
         active = (e for (account, _), group in groups if account == name for e in group.values())
+        daily = self._engine.economy.ledger.daily_limits
         return api.Account(
             name=name,
             balance_credits=self._engine.economy.ledger.balance(name),
             share_ppm=self._shares[name],
             processes=sum(not entry.config.home_account for entry in active),
+            daily_spend_max_microusd=daily.limit_microusd(name),
+            spent_today_microusd=daily.spent_microusd(name),
+            resets_at=daily.resets_at(name).isoformat(timespec="seconds"),
         )
+
+    def limit(self, name: str, daily_microusd: int | None) -> None:
+        """Sets or removes an account's daily limit, or raises `NodeError` (MX2002)."""
+        self._engine.economy.ledger.daily_limits.set_limit(self.require(name), daily_microusd)
 
     def fund(self, name: str, credits: int) -> None:
         """Transfers credits from the default account to the named account.
@@ -141,17 +149,23 @@ class AccountManager:
                 self._last_used_s[account.name] = time.monotonic()
             economy.ledger.move(DEFAULT_ACCOUNT, account.name, account.funds_uj)
             self._shares[account.name] = account.income_share_ppm
+            if account.daily_spend_max_microusd is not None:
+                self.limit(account.name, account.daily_spend_max_microusd)
         self._shares[DEFAULT_ACCOUNT] = left_ppm
         economy.set_shares(self._shares)
 
     def open_or_top_up(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
         """Opens a submission's new accounts and tops up its existing ones.
 
-        See `open` for `escrows_uj` and the errors raised.
+        An existing account keeps its daily limit unless the submission sets one. See `open` for
+        `escrows_uj` and the errors raised.
         """
         new: list[AccountConfig] = []
         shortfalls: dict[str, int] = {}
+        limits: dict[str, int] = {}
         for account in accounts:
+            if account.daily_spend_max_microusd is not None:
+                limits[account.name] = account.daily_spend_max_microusd
             if account.name not in self._shares:
                 new.append(account)
             elif account.name != DEFAULT_ACCOUNT:
@@ -160,6 +174,8 @@ class AccountManager:
         self.open(new, escrows_uj=escrows_uj + sum(shortfalls.values()), from_submission=True)
         for name, credits in shortfalls.items():
             self.fund(name, credits)
+        for name, microusd in limits.items():
+            self.limit(name, microusd)
 
     def close_unused(self, processes: Iterable[ProcessConfig]) -> None:
         """Closes submission-created accounts that have been idle for a day.

@@ -110,6 +110,7 @@ _BALANCE_REQUESTS: Final = (
     messages.Allow,
     messages.ListAccounts,
     messages.OpenAccount,
+    messages.LimitAccount,
     messages.CloseAccount,
     messages.GetSupply,
     messages.GetMetrics,
@@ -407,6 +408,9 @@ class RequestDispatcher:
             case messages.OpenAccount(account=account):
                 self._accounts.open([account])
                 return messages.AccountList([self._accounts.record(account.name)])
+            case messages.LimitAccount(name=name, daily_microusd=daily_microusd):
+                self._accounts.limit(name, daily_microusd)
+                return messages.AccountList([self._accounts.record(name)])
             case messages.CloseAccount(name=name):
                 return messages.AccountList([self._accounts.close(name, self.processes)])
             case messages.GetSupply():

@@ -79,6 +79,10 @@ class CallContext(PurseAccess, Protocol):
         """Returns the other processes that have calls in flight and draw on the same account."""
         ...
 
+    def reserved_by_account(self, entry: ProcessEntry) -> int:
+        """Returns the micro-dollars that other busy processes hold under the same daily limit."""
+        ...
+
 
 class ModelCalls(PurseOwner):
     """Connects one command to the model gateway, bills its calls and enforces its spending limits.
@@ -157,7 +161,10 @@ class ModelCalls(PurseOwner):
         busy = list(self._context.peers(self._entry))
         return Amount(
             self.energy.gain(sum(peer.energy.account_held for peer in busy)),
-            self.dollars.gain(sum(peer.reserved_microusd for peer in busy)),
+            self.dollars.shared_gain(
+                sum(peer.reserved_microusd for peer in busy),
+                self._context.reserved_by_account(self._entry),
+            ),
         )
 
     def holds(self, request: Reserve) -> bool:
@@ -187,7 +194,8 @@ class ModelCalls(PurseOwner):
         overrun, config = self._purse.overrun, self._entry.config
         if not (reason := overrun_text(overrun)):
             return None
-        if overrun.cost_microusd and config.spend_max_microusd is not None:
+        is_daily = self._context.ledger.has_daily_limit(config.account)
+        if overrun.cost_microusd and (config.spend_max_microusd is not None or is_daily):
             return ExitStatus("bankrupt", "spend_max", reason)
         if overrun.energy_uj and config.energy_max_uj is not None:
             return ExitStatus("bankrupt", "energy_max", reason)
@@ -229,7 +237,9 @@ class ModelCalls(PurseOwner):
         The details are the grant's dollar limit and the options that would allow a refused call.
         """
         if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
-            process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
+            process = msgspec.structs.replace(
+                process, spend_max_microusd=self.dollars.grant_ceiling
+            )
         if self._monitor.loop is not None:
             return msgspec.structs.replace(process, loop=self._monitor.loop)
         if self.refusal is None or self.overrun_status:
@@ -290,7 +300,10 @@ class ModelCalls(PurseOwner):
 
     def _check_limits(self) -> None:
         config = self._entry.config
-        self._monitor.check_spending(self.dollars.ceiling)
+        self._monitor.check_spending(self.dollars.grant_ceiling)
+        if warning := self.dollars.take_daily_warning():
+            self._entry.warnings.append(warning)
+            self._publish_warning(warning)
         is_only_payer = self._context.mode == "command" and self.energy.is_paid
         self._monitor.check_energy(config.funds_uj if is_only_payer else None)
 
@@ -304,8 +317,9 @@ class ModelCalls(PurseOwner):
 
     def _record_refusal(self, step: CallStep) -> None:
         rooms = self.energy.rooms(), self.dollars.rooms()
-        self.refusal = refused_call(self._entry, step, *rooms, self._context.mode)
-        if self._monitor.loop is not None:
+        daily = self.dollars.daily_shortfall(step.amount.cost_microusd)
+        self.refusal = refused_call(self._entry, step, *rooms, self._context.mode, daily)
+        if self._monitor.loop is not None and not daily:
             self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")
         for needed, left, ceiling in (
             (step.amount.energy_uj, step.left[0], self.energy.ceiling),
@@ -382,8 +396,9 @@ def open_calls(
         if config.has_lifetime_limit or config.model_servers or transformers:
             raise
         entry.warnings.append(f"its model calls are not counted: {error.message}")
-        # A grant must not allow uncounted calls, and a sandbox must not see real keys.
+        # A grant or daily limit must not allow uncounted calls, nor a sandbox see real keys.
         is_restricted = config.confine or config.account in context.ledger.grants
+        is_restricted |= context.ledger.has_daily_limit(config.account)
         return without_keys(environ) if is_restricted else dict(environ)
     entry.warnings += [text for text in calls.gateway.warnings if text not in entry.warnings]
     entry.calls = calls

@@ -126,6 +126,12 @@ class CallDollars(_CallFunds):
         )
         return min((room + more for room, more in rooms if room is not None), default=None)
 
+    @property
+    def grant_ceiling(self) -> int | None:
+        """The grant's allowance for this process's calls, spent or not; None if unlimited."""
+        room = self._ledger.grants.remaining_microusd(self._account)
+        return None if room is None else max(0, room) + self.reserved + self.spent
+
     def shared_gain(self, grant_released: int, account_released: int) -> int:
         """Like `gain`, where more processes share the account's daily limit than the grant."""
         now = self.rooms()

@@ -46,9 +46,12 @@ class RefusedCall(NamedTuple):
 
 
 def refused_call(
-    entry: ProcessEntry, step: CallStep, energy: Room, cost: Room, mode: Mode
+    entry: ProcessEntry, step: CallStep, energy: Room, cost: Room, mode: Mode, daily: str = ""
 ) -> RefusedCall:
-    """Explains a refused model call, given the energy and dollars that were available."""
+    """Explains a refused model call, given the energy and dollars that were available.
+
+    `daily` describes the account's daily limit if the call exceeds it.
+    """
     config, needed = entry.config, step.amount
     texts = [refusal_text(step)]
     options: dict[str, str] = {}
@@ -80,11 +83,15 @@ def refused_call(
     if missing := _missing(needed.cost_microusd, cost.limit):
         limit = _round_up((config.spend_max_microusd or 0) + missing)
         options["spend_max"] = format_cost(limit, exact=True)
-    elif missing := _missing(needed.cost_microusd, cost.payer):
+    elif not daily and (missing := _missing(needed.cost_microusd, cost.payer)):
         texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
-    is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, cost.usable))
+    if daily:
+        texts.append(daily)
+    # A daily limit resets, so it does not prevent restarts.
+    lifetime_room = cost.limit if daily else cost.usable
+    is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, lifetime_room))
     cause: Cause = "budget_exhausted"
-    if "spend_max" in options:
+    if "spend_max" in options or daily:
         cause = "spend_max"
     elif "energy_max" in options:
         cause = "energy_max"

@@ -1,0 +1,48 @@
+"""Keeps the commands of an account that has a daily limit on the account's home node.
+
+Only that node counts the account's model calls. Modules call no hosted models, so they may run
+anywhere.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.errors import ConfigError, NodeError
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.member import Member
+
+
+def portable_commands(member: Member, home: str) -> list[JobRow]:
+    """Returns the unfinished commands that `home` pays for and that another node may run."""
+    return [
+        row
+        for row in member.jobs.values()
+        if row.home == home and row.state != "ended" and (row.folder or row.vm is not None)
+    ]
+
+
+def check_can_limit(member: Member, home: str, account: str) -> None:
+    """Raises `NodeError` (MX2005) if a job of the account could escape a new daily limit."""
+    for row in portable_commands(member, home):
+        if row.account == account:
+            raise NodeError(
+                f"cannot set a daily limit on account {account!r}: job {row.name!r} may run on "
+                "another node, where the limit does not apply",
+                code="MX2005",
+                hint="wait for the job to exit, or stop it with `maxwell kill`",
+            )
+
+
+def stays_home_text(account: str, home: str) -> str:
+    """Explains why a command is pinned."""
+    return f"account {account!r} has a daily limit, so its commands run only on node {home}"
+
+
+def forwarded_command_error(account: str, home: str) -> ConfigError:
+    """Returns the error for a command that was submitted on another node than `home`."""
+    return ConfigError(
+        stays_home_text(account, home), code="MX1009", hint=f"submit the job on node {home}"
+    )

@@ -1,0 +1,176 @@
+"""An account's jobs and grants share its daily limit, which only the operator can change."""
+
+import json
+import signal
+import time
+
+import pytest
+
+from conformance import only
+from conformance.deployment import cli, output_of
+from conformance.job import Job
+from conformance.modes import NodeMode
+from conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
+from support.program import await_true
+
+DAY_S = 86_400
+SCENARIO_S = 180
+
+
+@pytest.fixture(autouse=True)
+def _within_one_day():
+    """Waits for midnight if it could reset the limit during a scenario."""
+    if (left_s := DAY_S - time.time() % DAY_S) < SCENARIO_S:
+        time.sleep(left_s + 1)
+
+
+def open_team(mode, *options):
+    mode.home.request("account", "new", "team", "--funds", "1MJ", *options)
+
+
+def team(mode):
+    accounts = json.loads(mode.home.request("account", "ls", "--json"))
+    return next(account for account in accounts if account["name"] == "team")
+
+
+def cents(count, **options):
+    return Job([one_cent_call()] * count, **{"funds": "1kJ", "account": "team", **options})
+
+
+def verify_refused(result):
+    result.verify("bankrupt", "spend_max")
+    refusal = result.run.events("call")[-1]["text"]
+    assert "account 'team' has spent" in refusal
+    assert "USD/day, which resets at" in refusal
+
+
+@only("command")
+def test_job_cannot_have_a_daily_limit(mode):
+    done = cli("run", "--spend-max", "5USD/day", "--", "true", cwd=mode.root)
+    assert done.code != 0
+    assert "only an account can have a daily limit" in done.err
+
+
+@pytest.mark.extended
+@only("fleet")
+def test_fleet_account_limits_its_run(mode):
+    table = '[[account]]\nname = "team"\nspend_max = "0.055 USD/day"\n'
+    result = mode.run(cents(8, funds=None), table).verify("bankrupt", "spend_max")
+    assert 50_000 <= result.invoice.total_microusd <= 55_000
+    assert "counts only this run's calls" in result.summary
+    assert "account 'team' has spent" in result.warnings
+
+
+@pytest.mark.extended
+@only("node")
+def test_jobs_share_the_limit_across_a_crash(private_mode):
+    mode = private_mode()
+    open_team(mode, "--spend-max", "0.20USD/day")
+    plan = [parallel(*[[one_cent_call()] * 8] * 4)]
+    runs = [mode.start(Job(plan, funds="1kJ", account="team")) for _ in range(2)]
+    results = [mode.wait(run) for run in runs]
+    spent = sum(result.invoice.total_microusd for result in results)
+    assert 180_000 <= spent <= 200_000
+    assert sum(result.warnings.count("USD/day") for result in results) == 1
+    mode.home.restart(signal.SIGKILL)
+    assert int(team(mode)["spent_today_microusd"]) == spent
+    verify_refused(mode.run(cents(4)))
+    mode.home.request("account", "limit", "team", "none")
+    mode.run(cents(2)).verify("finished")
+
+
+@pytest.mark.slow
+@only("node")
+def test_grant_shares_the_limit_and_cannot_change_it(private_mode):
+    mode = private_mode()
+    open_team(mode, "--spend-max", "0.03USD/day")
+    token = mode.home.request("grant", "new", "100kJ", "--account", "team").strip()
+    holder = {"MAXWELL_GRANT": token}
+    for arguments in (("limit", "team", "none"), ("new", "other")):
+        assert cli("account", *arguments, "--node", mode.home.state, environ=holder).code != 0
+    result = mode.run(cents(5, account=None, environ=holder))
+    verify_refused(result)
+    assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd <= 30_000
+
+
+@pytest.mark.slow
+@only("node")
+def test_limit_needs_prices_and_survives_a_backup(private_mode, tmp_path):
+    mode = private_mode()
+    open_team(mode)
+    mode.run(cents(2)).verify("finished")
+    assert "0.02 USD/day" in mode.home.request("account", "limit", "team", "0.02USD/day")
+    output_of("backup", tmp_path / "copy.db", "--node", mode.home.state)
+    mode.home.stop()
+    output_of("restore", tmp_path / "copy.db", "--node", mode.home.state)
+    mode.home.start()
+    mode.home.await_ready()
+    verify_refused(mode.run(cents(1)))
+    mode.home.request("account", "limit", "team", "5USD/day")
+    unpriced = mode.run(Job([chat(prompt(), model="unheard-of")], funds="1kJ", account="team"))
+    assert unpriced.invoice.lines == []
+    assert "price" in unpriced.run.events("call")[0]["text"]
+
+
+@pytest.mark.slow
+@only("node")
+def test_call_in_flight_at_a_crash_counts(private_mode):
+    mode = private_mode(supply=())  # Under a power cap, nothing else makes calls wait for a commit.
+    mode.home.request("account", "limit", "default", "1USD/day")
+    run = mode.start(Job([one_cent_call(hold=True), PAUSE], funds=None))
+    await_true("the provider has billed the call", lambda: run.invoice.lines)
+    mode.home.restart(signal.SIGKILL)
+    (default,) = json.loads(mode.home.request("account", "ls", "--json"))
+    assert int(default["spent_today_microusd"]) >= 10_000
+
+
+@pytest.mark.slow
+@only("node")
+def test_running_job_follows_the_limit_and_restarts_until_it_is_raised(private_mode):
+    mode = private_mode()
+    open_team(mode)
+    first_attempt = [one_cent_call(), PAUSE, one_cent_call()]
+    plan = [one_cent_call(), PAUSE]
+    run = mode.start(Job(plan, [first_attempt], funds="1kJ", account="team", restart="always"))
+    run.await_pause()
+    mode.home.request("account", "limit", "team", "0.01USD/day")
+    run.resume()
+    await_true("the job has restarted", lambda: len(run.events("call")) >= 3)
+    assert run.invoice.total_microusd == 10_000
+    mode.home.request("account", "limit", "team", "1USD/day")
+    await_true("a call is served", lambda: run.invoice.total_microusd > 10_000)
+
+
+@pytest.mark.slow
+@only("node")
+def test_submitted_fleet_sets_the_limit(private_mode, tmp_path):
+    mode = private_mode()
+    for limit, expected in (("1", 1_000_000), ("", 1_000_000), ("2", 2_000_000)):
+        key = limit and f'spend_max = "{limit} USD/day"'
+        (tmp_path / "fleet.toml").write_text(
+            f'[[account]]\nname = "team"\n{key}\n'
+            f'[[process]]\nname = "p{limit}"\naccount = "team"\ncommand = ["true"]\n'
+        )
+        mode.home.request("submit", tmp_path / "fleet.toml")
+        assert int(team(mode)["daily_spend_max_microusd"]) == expected
+
+
+@pytest.mark.slow
+@only("cluster")
+def test_commands_stay_on_the_home_node(private_mode):
+    mode = private_mode()
+    open_team(mode)
+    carry = ("--account", "team", "--carry", "--name", "away", "--", "sleep", "600")
+    (empty := mode.root / "empty").mkdir()
+    output_of("submit", "--node", mode.home.state, *carry, cwd=empty)
+    limit = ("account", "limit", "team", "0.03USD/day")
+    assert "may run on another node" in cli(*limit, "--node", mode.home.state).err
+    mode.home.request("kill", "away")
+    cli("wait", "away", "--node", mode.home.state)
+    mode.worker.request(*limit)
+    result = NodeMode.run(mode, cents(5))
+    verify_refused(result)
+    assert "its commands run only on node home" in result.summary
+    assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd <= 30_000
+    refused = cli("submit", "--node", mode.worker.state, *carry, cwd=empty)
+    assert "submit the job on node home" in refused.err
