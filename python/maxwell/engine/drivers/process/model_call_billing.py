@@ -378,7 +378,11 @@ def open_calls(
     config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
     try:
         variables = calls.gateway.start(
-            environ, config.model_servers, context.core_power_mw, transformers
+            environ,
+            config.model_servers,
+            context.core_power_mw,
+            transformers,
+            config.fallback_price_microusd,
         )
         if not calls.gateway.providers:
             raise ConfigError(

@@ -12,6 +12,7 @@ from aiohttp import web
 from maxwell.gateway.billing_ipc import Provider
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.job_limits import is_disconnected
 from maxwell.gateway.json_values import as_object, as_objects, as_text, decode
 from maxwell.gateway.large_requests import request_object
 from maxwell.gateway.loops.steps import latest_step
@@ -21,7 +22,6 @@ from maxwell.gateway.model_servers.transformers.call import TransformerCall, jso
 from maxwell.gateway.model_servers.transformers.responses import model_object
 from maxwell.gateway.model_servers.transformers.worker_pool import WorkerPool
 from maxwell.gateway.offload import offload_if_large
-from maxwell.gateway.paid_call_lifecycle import is_disconnected
 from maxwell.gateway.providers import OPENAI
 from maxwell.gateway.routes import CHAT, EMBEDDINGS
 from maxwell.gateway.upstream import Upstream
