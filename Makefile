@@ -153,13 +153,14 @@ $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting
 .PHONY: run demo
 # Only fleets that name `cache:` or `pypi:` inputs need the downloads of `make fleet`.
 run: $(if $(shell grep -lsE '(cache|pypi):' $(FLEET) </dev/null),fleet)
-run: build ## Runs an example fleet and a race: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
+run: build ## Runs an example fleet, a race and two agents: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
 	@PATH="$(CURDIR)/$(BIN):$$PATH" maxwell run $(FLEET) $(RUN_ARGS)
 ifeq ($(FLEET),$(FULL_FLEET))
 	@$(PY) tools/compare_metering.py
 endif
 ifneq ($(filter $(FLEET),$(FIRST_FLEET) $(FULL_FLEET)),)
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
+	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/agents/run.sh
 endif
 
 demo: build ## Runs the shipped samples for six seconds.

@@ -44,9 +44,7 @@ class ShellStep(NamedTuple):
             return self.output != self.expected_output
         if "error: " in self.expected_output:
             return self.code != 1
-        return self.code not in (
-            ACCEPTED_RUN_CODES if self.command.startswith("maxwell run ") else {0}
-        )
+        return self.code not in (ACCEPTED_RUN_CODES if "maxwell run " in self.command else {0})
 
 
 def parse_steps(page: str | Path) -> list[ShellStep]:

@@ -189,7 +189,7 @@ def command(
     \b
     Examples:
       maxwell run --energy-max 50J -- python train.py
-      maxwell run --energy-max 100kJ --spend-max 0.50USD -- python agent.py
+      maxwell run --spend-max 0.50USD -- python agent.py
       maxwell run --vm --energy-max 50J -- python agent.py
       maxwell run agent.py --energy-max 50J
       maxwell run agent.wasm --energy-max 5J -- --verbose input.txt
