@@ -8,9 +8,11 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("has_token", [False, True])
-def test_calls_are_billed_as_invoiced(project, has_token):
+def test_calls_are_billed_as_invoiced(harness_project, has_token):
     with serving_bedrock() as bedrock:
-        run = project.run_agent("bedrock", bedrock.environ(has_token=has_token) | {"MODEL": SONNET})
+        run = harness_project.run_agent(
+            "bedrock", bedrock.environ(has_token=has_token) | {"MODEL": SONNET}
+        )
     assert run.code == 0, run.stderr
     assert run.stdout.splitlines() == [ANSWER] * 4
     assert run.billed("calls") == len(bedrock.invoice) == 4
