@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from conformance import only
 from conformance.job import Job
 
 
@@ -17,3 +18,11 @@ def test_stored_credentials_are_named(mode):
         for name in (*environ, ".mcp.json sets COHERE_API_KEY"):
             assert name in text
         assert "fake-" not in text
+
+
+@pytest.mark.extended
+@only("fleet")
+def test_an_account_limit_also_causes_the_warning(mode):
+    job = Job(environ={"AWS_PROFILE": "fake-profile"}, funds=None, account="team")
+    table = '[[account]]\nname = "team"\nspend_max = "1 USD/day"\n'
+    assert "AWS_PROFILE" in mode.run(job, table).verify("finished").warnings
