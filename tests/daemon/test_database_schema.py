@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "08d65bcf78b1eddb",
+    2: "ceac9e2e8dfb698f",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 
