@@ -2,14 +2,15 @@
 
 import json
 import signal
+import subprocess
 
 import pytest
 
 from conformance import only
-from conformance.deployment import cli
+from conformance.deployment import cli, spawn
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
-from conformance.steps import chat, ignore_refusal, one_cent_call, prompt
+from conformance.steps import PAUSE, chat, ignore_refusal, one_cent_call, prompt
 from conformance.test_pause import await_paused, status
 from support.program import await_true
 
@@ -29,6 +30,22 @@ def looping_calls():
         ]
         calls.append(chat(messages=messages, max_tokens=900))
     return calls
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_attached_client_warns_while_the_job_runs(mode):
+    plan = [ignore_refusal(chat(model="unpriced-model")), PAUSE]
+    run = mode.start(Job(plan, spend_max="1USD"))
+    arguments = ("wait", run.name, "--node", mode.home.state)
+    with spawn(*arguments, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as waiting:
+        try:
+            assert any(b"unpriced-model was refused" in line for line in waiting.stderr)
+            run.await_pause()
+            run.resume()
+            mode.wait(run).verify("finished")
+        finally:
+            waiting.kill()
 
 
 @pytest.mark.slow
@@ -101,8 +118,9 @@ def test_raised_limit_survives_a_restart(private_mode):
     await_true("the held call is sent", lambda: len(run.events("call")) == 2)
     mode.worker.restart(signal.SIGTERM)
     await_true("the job has restarted", lambda: len(run.events("start")) == 2)
-    await_true("the job is paused", lambda: status(mode, run)["paused"])
-    assert status(mode, run)["spend_max_microusd"] == 25_000
+    # The home node may still show its last view of the first attempt.
+    await_true("the new attempt is listed", lambda: status(mode, run)["restarts"] == 1)
+    assert await_paused(mode, run)["spend_max_microusd"] == 25_000
     assert run.invoice.total_microusd == 20_000
 
 

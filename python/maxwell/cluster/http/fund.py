@@ -79,22 +79,18 @@ class JobFunding:
             raise cluster_timeout_error(f"{row.name!r} was not funded")
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
-    async def allow(self, row: JobRow, operation: messages.Allow) -> api.Process:
-        """Applies a request to a job on this node, and records a new limit for later attempts."""
-        process = (await self._engine.request(operation, messages.ProcessList)).processes[0]
-        if (limit := operation.spend_max_microusd) is None:
-            return process
+    async def record_spend_max(self, row: JobRow, limit_microusd: int) -> None:
+        """Stores a job's raised dollar limit for its later attempts, or raises MX2030."""
         reconciler = self._member.reconciler
 
         def is_recorded() -> bool:
             now = reconciler.jobs.get(row.name)
-            return now is None or now.id != row.id or _with_spend_max(now, limit) is now
+            return now is None or now.id != row.id or _with_spend_max(now, limit_microusd) is now
 
-        reconciler.amend(row.name, row.id, lambda now: _with_spend_max(now, limit))
+        reconciler.amend(row.name, row.id, lambda now: _with_spend_max(now, limit_microusd))
         self._member.wake()
         if not await self._member.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
             raise cluster_timeout_error(f"the limit of {row.name!r} may not survive a restart")
-        return process
 
     async def _wait_for_start(self, row: JobRow) -> JobRow:
         """Returns a job's latest row, after waiting briefly for the job to leave `reserved`."""

@@ -358,9 +358,12 @@ class ClusterHandlers(LocalHandlers):
             if isinstance(requested, messages.Give):
                 found = await self.funding.fund(row, requested.credits)
             elif (remote := await self._locator.remote_job(request)) is not None:
-                return await self._locator.forward(remote.node, request, encode(body))
+                response = await self._locator.forward(remote.node, request, encode(body))
+                found = msgspec.json.decode(response.body, type=api.Process)
             else:
-                found = await self.funding.allow(row, requested)
+                found = (await self._engine.request(requested, messages.ProcessList)).processes[0]
+            if isinstance(requested, messages.Allow) and requested.spend_max_microusd is not None:
+                await self.funding.record_spend_max(row, requested.spend_max_microusd)
             return json_response(self._with_job_details(found, row.node))
         return await self._locator.route_to_owner(request, super().fund)
 
