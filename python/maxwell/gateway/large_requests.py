@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import hold_bytes
-from maxwell.gateway.json_values import Json, as_object, as_text, complexity, decode, is_too_complex
+from maxwell.gateway.json_values import Json, as_object, as_text, decode, is_too_complex
 from maxwell.gateway.model_request import parse_form_request, parse_request
 from maxwell.gateway.multipart_form import is_form
-from maxwell.gateway.offload import is_large, offload, offload_if_large
+from maxwell.gateway.offload import complexity_if_small, offload, offload_if_large
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 
 if TYPE_CHECKING:
@@ -63,9 +63,9 @@ async def parse_body(
     def parse() -> ModelRequest:
         return parse_request(api, data, model, request_object(data))
 
-    if is_large(data):
+    if (complexity := complexity_if_small(data)) is None:
         return await offload(lambda: _pack(parse()))
-    hold_bytes(complexity(data) * _BYTES_PER_COMPLEXITY)
+    hold_bytes(complexity * _BYTES_PER_COMPLEXITY)
     return parse()
 
 

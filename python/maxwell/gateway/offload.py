@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import current_job
-from maxwell.gateway.json_values import is_too_complex
+from maxwell.gateway.json_values import complexity, is_too_complex
 from maxwell.util.syscalls import close_all_except
 
 if TYPE_CHECKING:
@@ -36,6 +36,14 @@ _children: Final = ThreadPoolExecutor(4)
 def is_large(data: bytes) -> bool:
     """Returns whether processing a JSON body in the event loop would delay other jobs."""
     return len(data) > _INLINE_BYTES_MAX or is_too_complex(data, _INLINE_COMPLEXITY_MAX)
+
+
+def complexity_if_small(data: bytes) -> int | None:
+    """Returns the complexity of a JSON body, or None if it `is_large`."""
+    if len(data) > _INLINE_BYTES_MAX:
+        return None
+    found = complexity(data)
+    return found if found <= _INLINE_COMPLEXITY_MAX else None
 
 
 async def offload_if_large(data: bytes, work: Callable[[], _Result]) -> _Result:

@@ -197,6 +197,8 @@ def inspect_tools(request: ModelRequest, tools: object) -> None:
 def inspect_content(request: ModelRequest, content: object) -> None:
     """Adjusts the input bound for the images and files in OpenAI or Anthropic content."""
     for block in _blocks(content, 0):
+        if "type" not in block and "audio" not in block:
+            continue  # Most of a long history is plain messages.
         kind, source = as_text(block.get("type")), as_object(block.get("source"))
         is_file = kind in _FILES and source.get("type") not in ("text", "content")
         is_stored_audio = "id" in as_object(block.get("audio"))
@@ -234,7 +236,7 @@ def _blocks(value: object, depth: int) -> Iterator[Json]:
         raise Refusal("request", f"the request is nested more than {_DEPTH_MAX} deep")
     for block in as_objects(value):
         yield block
-        source = as_object(block.get("source"))
-        for inner in (block.get("content"), block.get("output"), source.get("content")):
+        embedded = "source" in block and as_object(block["source"]).get("content")
+        for inner in (block.get("content"), block.get("output"), embedded):
             if inner and not isinstance(inner, str):
                 yield from _blocks(inner, depth + 1)
