@@ -8,8 +8,7 @@ Client, purse owner, gateway and provider are separate local processes. Direct a
 alternate on persistent connections; results are medians and p99. The first event is timed while the
 provider withholds the second.
 
-It also measures the gateway's CPU time for each call of an agent with a 100,000-token history. To
-compare two versions, put the `python` directory of each on `PYTHONPATH` in turn.
+It also measures the gateway's CPU time for each call of an agent with a 100,000-token history.
 
 `python benches/gateway.py [--smoke]`
 """

@@ -289,7 +289,7 @@ RESPONSES = {
     "gemini": [{"candidates": [{"content": gemini(*CALL)[0]}]}],
     "ollama": [{"message": ollama(*CALL)[0]}, {"done": True}],
     "converse": [{"output": {"message": converse(*CALL)[0]}}],
-    "converse stream": [{"start": {"toolUse": {"name": "status", "toolUseId": "c"}}}],
+    "converse stream": [{"contentBlockStart": {"start": converse(*CALL)[0]["content"][0]}}],
 }
 
 

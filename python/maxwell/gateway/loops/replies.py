@@ -82,5 +82,5 @@ def _messages(event: Json) -> list[Json]:
         or event.get("content_block")  # Anthropic stream.
         or event.get("item")  # Responses API stream.
         or as_object(event.get("output")).get("message")  # Converse.
-        or as_object(event.get("contentBlockStart", event)).get("start")  # Converse stream.
+        or as_object(event.get("contentBlockStart")).get("start")  # Converse stream.
     )
