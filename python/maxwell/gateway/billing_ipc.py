@@ -178,6 +178,8 @@ class Reserve(msgspec.Struct, tag="reserve"):
     mode: ReserveMode = "final"
     enough: Amount | None = None
     """If the call may share the funds with concurrent calls, the smallest share worth taking."""
+    useful: Amount | None = None
+    """The cost bound with room for a response of the usual length; None means `most`."""
 
 
 class Extend(msgspec.Struct, tag="extend"):

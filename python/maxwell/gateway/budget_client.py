@@ -46,12 +46,13 @@ class BudgetClient:
         call: CallRecord,
         mode: ReserveMode,
         enough: Amount | None = None,
+        useful: Amount | None = None,
     ) -> Granted:
         """Requests a reservation, possibly waiting for other calls to release funds."""
         request_id = next(self._request_ids)
         self._unanswered.add(request_id)
         granted = await self._request(
-            Reserve(request_id, purse, most, least, call, mode, enough), request_id
+            Reserve(request_id, purse, most, least, call, mode, enough, useful), request_id
         )
         self._unanswered.remove(request_id)
         return granted

@@ -118,8 +118,10 @@ class Reserver:
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
             most = bound.amount(bound.longest)
+            useful = self._useful(bound, shortest)
+            enough = useful if self._takes_share() else None
             granted = await budget_client.reserve(
-                purse, most, bound.amount(shortest), record, mode, self._enough(bound, shortest)
+                purse, most, bound.amount(shortest), record, mode, enough, useful
             )
             self.delay_ns += granted.delay_ns
             if granted.amount is None:
@@ -142,11 +144,13 @@ class Reserver:
             await self._tighten_input()
         return self._bound(self._account_default())
 
-    def _enough(self, bound: CostBound, shortest: int) -> Amount | None:
-        """Returns the smallest share of the funds to accept, or None if the call takes no share."""
+    def _takes_share(self) -> bool:
+        """Returns whether the call shares the funds with concurrent calls."""
         is_open_ended = self._parsed.output_tokens is None and self._api.has_limit
-        if not (is_open_ended and has_concurrent_request(self._request)):
-            return None
+        return is_open_ended and has_concurrent_request(self._request)
+
+    def _useful(self, bound: CostBound, shortest: int) -> Amount:
+        """Returns the cost bound with room for a response of the usual length."""
         expected = self._upstream.facts(self._parsed.model).longest_output * 3 // 2
         tokens = max(shortest, expected, self._parsed.thinking_tokens + _SHARE_TOKENS_MIN)
         return bound.amount(min(tokens, bound.longest))
