@@ -77,11 +77,12 @@ class CallHold:
         # A sub-budget has its own limit.
         if self._entry.config.on_spend_max != "pause" or limit is None or request.purse:
             return None
-        left, most = limit - total(self._entry.usage.models).cost_microusd, request.most
-        if most.cost_microusd <= left:
+        left = limit - total(self._entry.usage.models).cost_microusd
+        needed = (request.useful or request.most).cost_microusd
+        if needed <= left:
             return None
         problem = (
-            f"its next model call may cost {format_cost(most.cost_microusd)}, but only "
+            f"its next model call may cost {format_cost(needed)}, but only "
             f"{format_cost(max(0, left))} of --spend-max {format_cost(limit)} is left"
         )
         return _Hold("spend_max", problem, "--spend-max COST")
