@@ -1,6 +1,7 @@
 """A job's model calls cause warnings when they happen, and can pause or stop the job."""
 
 import json
+import re
 import signal
 import subprocess
 
@@ -10,7 +11,7 @@ from conformance import only
 from conformance.deployment import cli, spawn
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, chat, ignore_refusal, one_cent_call, prompt
+from conformance.steps import PAUSE, call_drawing, chat, ignore_refusal, one_cent_call, prompt
 from conformance.test_pause import await_paused, status
 from support.program import await_true
 
@@ -183,3 +184,31 @@ def test_grant_holder_cannot_raise_a_limit_or_end_a_pause(mode):
     flags = ("--spend-max", "1USD", "--on-spend-max", "pause")
     assert "on_spend_max" in as_holder("submit", *flags, "--", "true").err
     as_holder("kill", run.name)
+
+
+@pytest.mark.extended
+@only("node")
+def test_job_without_an_output_maximum_pauses_only_near_its_limit(mode):
+    # The longest response of gpt-4o costs 0.16 USD.
+    calls = [chat(prompt(399, output_tokens=900))] * 9
+    run = mode.start(Job(calls, spend_max="0.06USD", on_spend_max="pause"))
+    await_paused(mode, run)
+    assert 40_000 <= run.invoice.total_microusd <= 60_000
+    mode.home.request("fund", run.name, "--spend-max", "1USD")
+    run.job = Job(spend_max="1USD")
+    result = mode.wait(run).verify("finished")
+    assert result.statuses == [200] * 9
+    assert not any(line.truncated for line in result.invoice.lines)
+
+
+@pytest.mark.slow
+@only("command")
+def test_energy_refusal_names_the_energy_for_the_whole_dollar_limit(mode):
+    calls = [call_drawing(100)] * 12
+    priced = mode.run(Job(calls[:1], spend_max="1USD", energy_max="1kJ")).invoice.total_microusd
+    spend_max = f"{priced * 10 / 1e6:.6f}USD"
+    short = mode.run(Job(calls, spend_max=spend_max, energy_max="400J"))
+    reason = short.verify("bankrupt", "energy_max").record["reason"]
+    advice = re.search(r"spending all .* USD needs about (.*J) in total", reason)
+    assert advice, reason
+    mode.run(Job(calls, spend_max=spend_max, energy_max=advice[1])).verify("bankrupt", "spend_max")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.gateway.insufficient_funds_message import is_open_ended, refusal_text
+from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -80,6 +81,7 @@ def refused_call(
         texts.append(f"account {config.account!r} needs {raised(0, missing)} more ({remedy})")
     if missing := _missing(needed.energy_uj, energy.limit):
         options["energy_max"] = raised(config.energy_max_uj or 0, missing)
+    lacks_energy = missing or _missing(needed.energy_uj, energy.payer)
     if missing := _missing(needed.cost_microusd, cost.limit):
         limit = _round_up((config.spend_max_microusd or 0) + missing)
         options["spend_max"] = format_cost(limit, exact=True)
@@ -87,6 +89,8 @@ def refused_call(
         texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
     if daily:
         texts.append(daily)
+    elif lacks_energy and not missing and (forecast := _energy_forecast(entry, needed.energy_uj)):
+        texts.append(forecast)
     # A daily limit resets, so it does not prevent restarts.
     lifetime_room = cost.limit if daily else cost.usable
     is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, lifetime_room))
@@ -99,6 +103,19 @@ def refused_call(
         # No limit is known to be enough, so none is suggested.
         return RefusedCall(texts[0], "", is_final, cause)
     return RefusedCall("; ".join(texts), _format_limits(options, mode), is_final, cause)
+
+
+def _energy_forecast(entry: ProcessEntry, call_uj: int) -> str:
+    """Names the energy that would let a job spend its dollar limit; empty if that is unknown."""
+    limit, usage = entry.config.spend_max_microusd, entry.usage
+    if limit is None or not (spent := total(usage.models).cost_microusd):
+        return ""
+    # The last call needs room for its reservation, which must leave the shutdown reserve.
+    all_uj = (usage.used_uj * limit // spent + call_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
+    return (
+        f"at the rate so far, spending all {format_cost(limit)} needs about "
+        f"{format_energy(_round_up(all_uj))} in total"
+    )
 
 
 def _missing(needed: int, room: int | None) -> int:
