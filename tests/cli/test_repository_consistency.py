@@ -21,7 +21,7 @@ def pyproject() -> dict[str, Any]:
 def pins() -> dict[str, str]:
     files = (REPOSITORY / f"requirements/{name}.txt" for name in ("run", "dev", "lint"))
     text = "\n".join(file.read_text() for file in files)
-    return dict(re.findall(r"^([A-Za-z0-9-]+)(?:\[[a-z]+\])?==(\S+)$", text, re.MULTILINE))
+    return dict(re.findall(r"^([A-Za-z0-9.-]+)(?:\[[a-z]+\])?==([^\s;]+)", text, re.MULTILINE))
 
 
 def test_versions_match() -> None:
@@ -33,7 +33,7 @@ def test_versions_match() -> None:
 
 def test_every_run_time_dependency_is_pinned_within_its_range() -> None:
     for requirement in pyproject()["project"]["dependencies"]:
-        match = re.fullmatch(r"([a-z][a-z0-9-]*)>=([0-9.]+)(?:,<([0-9.]+))?", requirement)
+        match = re.fullmatch(r"([a-z][a-z0-9.-]*)>=([0-9.]+)(?:,<([0-9.]+))?(?:;.+)?", requirement)
         assert match is not None, requirement
         name, minimum, below = match.groups()
         pinned = [int(part) for part in pins()[name].split(".")]
@@ -44,8 +44,8 @@ def test_every_run_time_dependency_is_pinned_within_its_range() -> None:
 @pytest.mark.parametrize("name", ["run", "dev", "lint", "guests"])
 def test_pins_are_exact(name: str) -> None:
     for line in (REPOSITORY / f"requirements/{name}.txt").read_text().splitlines():
-        text = line.partition("#")[0].strip()
-        assert not text or re.fullmatch(r"[A-Za-z0-9-]+(\[[a-z]+\])?==[0-9][0-9A-Za-z.]*", text)
+        text = line.partition("#")[0].partition(";")[0].strip()
+        assert not text or re.fullmatch(r"[A-Za-z0-9.-]+(\[[a-z]+\])?==[0-9][0-9A-Za-z.]*", text)
 
 
 def test_every_dependency_is_documented() -> None:
