@@ -45,7 +45,7 @@ from maxwell.gateway.billing_ipc import (
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.concurrent_shares import Concurrency, scaled_down
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
-from maxwell.gateway.providers import OPENAI
+from maxwell.gateway.providers import BEDROCK, OPENAI
 from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING, Amount
@@ -89,7 +89,7 @@ class Gateway:
         socket_path: Unix socket for programs without network access.
         key: API key that is valid only for this budget.
         providers: Names of the configured providers.
-        warnings: Tariff entries that conflict or have no effect.
+        warnings: Tariff entries and limits that conflict or may have no effect.
         failure: The error if the process could not be spawned.
     """
 
@@ -187,6 +187,11 @@ class Gateway:
         self.providers = tuple(
             name for name in known if known[name].ready or (transformers and name == OPENAI)
         )
+        if limits_cost and self.providers == (BEDROCK,) and known[BEDROCK].signing_keys:
+            self.warnings.append(
+                "only Amazon Bedrock calls are counted and limited, because AWS keys are the job's "
+                "only provider credentials; pass any other key with --env or --env-file"
+            )
         found = variables(self.port, self.key, environ, self.providers)
         if self._has_socket:
             found |= key_variables(self.key, environ, self.providers)
