@@ -33,9 +33,9 @@ CREDENTIALS_PATH: Final = "/credentials"
 _CONTAINER_VARIABLES: Final = (
     "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
 )  # fmt: skip
-_TOKEN: Final = PROVIDERS[BEDROCK].keys[0]
+TOKEN_VARIABLE: Final = PROVIDERS[BEDROCK].keys[0]
 _ADDRESSES: Final = (*PROVIDERS[BEDROCK].addresses, "AWS_ENDPOINT_URL")
-_SETTINGS: Final = (_TOKEN, *SIGNING_VARIABLES, *REGION_VARIABLES, *_ADDRESSES)
+_SETTINGS: Final = (TOKEN_VARIABLE, *SIGNING_VARIABLES, *REGION_VARIABLES, *_ADDRESSES)
 _FIXED_ENDPOINT_SWITCHES: Final = (
     "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "AWS_USE_DUALSTACK_ENDPOINT", "AWS_USE_FIPS_ENDPOINT",
 )  # fmt: skip
@@ -52,7 +52,7 @@ def bedrock_settings(environ: Mapping[str, str]) -> dict[str, str]:
     if any(environ.get(name, "").lower() == "true" for name in _FIXED_ENDPOINT_SWITCHES):
         return {}
     found = {name: value for name in _SETTINGS if (value := environ.get(name, "").strip())}
-    if _TOKEN in found:
+    if TOKEN_VARIABLE in found:
         return {name: value for name, value in found.items() if name not in SIGNING_VARIABLES}
     has_keys = all(name in found for name in SIGNING_VARIABLES[:2])
     return found if has_keys and has_botocore() else {}
@@ -74,7 +74,7 @@ def token_substitute(environ: Mapping[str, str], url: str) -> dict[str, str]:
         value and not value.endswith(BEDROCK + CREDENTIALS_PATH)
         for value in map(environ.get, _CONTAINER_VARIABLES)
     )
-    if has_own or _TOKEN not in bedrock_settings(environ):
+    if has_own or TOKEN_VARIABLE not in bedrock_settings(environ):
         return {}
     return {_CONTAINER_VARIABLES[0]: url + CREDENTIALS_PATH}
 

@@ -9,8 +9,14 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Withdrawn
+from maxwell.engine.drivers.process.aws_credentials import (
+    UNROUTED_TOKEN_WARNING,
+    unrouted_credentials,
+)
+from maxwell.engine.drivers.process.launch_setup import needs_gateway
 from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
+from maxwell.gateway.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.environment import gateway_key, job_prefix
 from maxwell.gateway.gateway_process import GatewayProcess
 
@@ -81,11 +87,18 @@ class GatewayManager(Subsystem):
         return {name: path for name, path in found.items() if path is not None}
 
     def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
-        """Adds a command to the gateway and returns its environment.
+        """Adds a command to the gateway if it needs one, and returns its environment.
 
         Raises:
             ConfigError: the command has a limit that could not be enforced.
         """
+        kept = unrouted_credentials(entry.config, self.ledger, environ)
+        if TOKEN_VARIABLE in kept and UNROUTED_TOKEN_WARNING not in entry.warnings:
+            entry.warnings.append(UNROUTED_TOKEN_WARNING)
+        routed = {name: value for name, value in environ.items() if name not in kept}
+        if not (needs_gateway(entry.config, routed) or self.transformers_of(entry)):
+            return dict(environ)
+
         from maxwell.engine.drivers.process.model_call_billing import open_calls
 
         transformers: list[ServedTransformer] = []
@@ -97,13 +110,13 @@ class GatewayManager(Subsystem):
             transformers = served.describe_transformers(directories, environ, threads=threads)
             if self._worker_slots is not None:
                 transformers = served.with_node_limit(transformers, self._worker_slots, cells)
-        changed = open_calls(self, entry, environ, transformers)
+        changed = open_calls(self, entry, routed, transformers)
         if entry.calls is not None:
             gateway = entry.calls.gateway
             self._open[gateway.number] = entry, entry.calls
             if not gateway.is_key_restored:
                 self._callers[job_prefix(gateway.key)] = environ
-        return changed
+        return changed | kept
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
         """Returns a command's environment as it was before being rewritten to use the gateway.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
+from maxwell.engine.drivers.process.aws_credentials import with_passed_keys
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
@@ -65,6 +66,7 @@ def open_services(
     environ: Mapping[str, str],
     *,
     cwd: str | None,
+    confinement: Confinement | None,
 ) -> HostServices:
     """Opens the command's model gateway if it needs one.
 
@@ -73,7 +75,8 @@ def open_services(
     """
     network = _network_policy(entry.config, environ)
     if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
-        environ = calls.start(entry, environ)
+        passed = confinement.env if confinement is not None and network is not None else ()
+        environ = with_passed_keys(calls.start(entry, environ), environ, passed)
     if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
         environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}
     # Only variables that the engine has set may select a socket to mount.
@@ -95,7 +98,9 @@ def prepare_launch(
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
     argv, limit = entry.config.command, entry.config.memory_max_bytes
-    host_environ, network, sockets = open_services(entry, calls, environ, cwd=cwd)
+    host_environ, network, sockets = open_services(
+        entry, calls, environ, cwd=cwd, confinement=confinement
+    )
     environ = host_environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address

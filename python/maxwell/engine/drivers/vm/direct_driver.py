@@ -58,7 +58,9 @@ class DirectVmDriver(DirectDriver):
     def _prepare_launch(self, entry: ProcessEntry) -> LaunchSpec:
         self._update_reserve(entry)
         command, cwd = self._command, self._cwd
-        services = open_vm_services(entry, self._calls, command.environ, cwd=cwd)
+        services = open_vm_services(
+            entry, self._calls, command.environ, cwd=cwd, confinement=command.confinement
+        )
         return runner_launch(
             entry, self._prepared, services, cwd=cwd, confinement=command.confinement
         )

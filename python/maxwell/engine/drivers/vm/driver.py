@@ -171,7 +171,9 @@ class VmDriver(ProcessDriver):
         cwd = os.path.realpath(self._directory_of(entry.config))
         try:
             environ, confinement = self._host_settings(entry)
-            services = open_vm_services(entry, self._calls, environ, cwd=cwd)
+            services = open_vm_services(
+                entry, self._calls, environ, cwd=cwd, confinement=confinement
+            )
         except (OSError, MaxwellError) as error:
             self._fail_start(entry, error)
             return

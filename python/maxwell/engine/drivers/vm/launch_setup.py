@@ -75,7 +75,12 @@ def add_vm_status(entry: ProcessEntry) -> None:
 
 
 def open_vm_services(
-    entry: ProcessEntry, calls: GatewayManager | None, environ: Mapping[str, str], *, cwd: str
+    entry: ProcessEntry,
+    calls: GatewayManager | None,
+    environ: Mapping[str, str],
+    *,
+    cwd: str,
+    confinement: Confinement | None,
 ) -> HostServices:
     """Calls `open_services`. A restored guest's gateway accepts the key that the guest has.
 
@@ -87,7 +92,7 @@ def open_vm_services(
 
         command = read_manifest(vm.checkpoint).command
         vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
-    return open_services(entry, calls, environ, cwd=cwd)
+    return open_services(entry, calls, environ, cwd=cwd, confinement=confinement)
 
 
 def runner_launch(

@@ -1,0 +1,43 @@
+"""Routing Amazon Bedrock does not break a job that has AWS credentials for other purposes."""
+
+import pytest
+
+from conformance.job import Job
+from conformance.steps import INSPECT
+from executor.sandbox import skip_without_sandbox
+from support.bedrock_provider import SECRET, serving_bedrock
+
+
+def aws_variables(environ):
+    return {name: value for name, value in environ.items() if name.startswith("AWS_")}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("has_token", "services"),
+    [pytest.param(False, (), marks=pytest.mark.slow), (True, ("openai",))],
+)
+def test_job_without_a_limit_keeps_its_aws_variables(mode, has_token, services):
+    with serving_bedrock() as bedrock:
+        environ = bedrock.environ(has_token=has_token)
+        result = mode.run(Job([INSPECT], services=services, environ=environ)).verify("finished")
+    assert aws_variables(result.run.events("inspect")[0]["environ"]) == environ
+    assert ("not counted" in result.warnings) == has_token
+
+
+@pytest.mark.slow
+def test_sandbox_with_allowed_hosts_keeps_the_keys_that_it_was_passed(mode):
+    skip_without_sandbox()
+    with serving_bedrock() as bedrock:
+        keys = bedrock.environ()
+        job = Job(
+            [INSPECT],
+            files={"aws.env": "".join(f"{name}={value}\n" for name, value in keys.items())},
+            env_file="aws.env",
+            spend_max="1USD",
+            confine=True,
+            allow_hosts=("storage.test",),
+        )
+        environ = mode.run(job).verify("finished").run.events("inspect")[0]["environ"]
+    assert environ["AWS_SECRET_ACCESS_KEY"] == SECRET
+    assert environ["AWS_ENDPOINT_URL_BEDROCK_RUNTIME"].startswith(environ["MAXWELL_GATEWAY"])
