@@ -84,7 +84,7 @@ class GatewayHarness:
 
     def _poll(self) -> None:
         while not self._ended.is_set():
-            if wait_readable(self.gateway.process, timeout_s=0.02):
+            if wait_readable(self.gateway.process, timeout_s=0.02) or self.gateway.is_waiting:
                 self.gateway.process.poll()
 
     def openai(self, **options: Any) -> openai.OpenAI:

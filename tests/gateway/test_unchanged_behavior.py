@@ -9,6 +9,7 @@ import pytest
 from maxwell.errors import ConfigError
 from maxwell.gateway.billing_ipc import Provider
 from maxwell.gateway.budget import Purse
+from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.stream_cancellation import OutputEstimate, cancelling_providers
 from maxwell.records.energy_cost_pair import NOTHING
@@ -21,11 +22,11 @@ CHAT = "/openai/v1/chat/completions"
 
 
 @contextmanager
-def limited(microusd, **options):
+def limited(microusd, owner=None, **options):
     purse = Purse(None, microusd)
     with (
         serving(**options) as provider,
-        closing(GatewayHarness(ThreadGateway(purse), provider.environ)) as run,
+        closing(GatewayHarness(ThreadGateway(purse, owner=owner), provider.environ)) as run,
     ):
         run.purse, run.client = purse, run.http()
         yield provider, run
@@ -60,7 +61,20 @@ def test_a_pool_stays_concurrent_after_its_first_round():
         assert set(calls) == {200}
         (bill,) = run.close()
     assert min(provider.maxima[20:]) > 10_000
-    assert (bill.truncated, bill.delayed > 0, bill.delay_ns > 0) == (0, True, True)
+    assert bill.truncated == 0
+
+
+def test_a_call_that_waits_for_funds_is_reported():
+    with ThreadPoolExecutor(2) as pool, limited(500_000) as (provider, run):
+        provider.release(holds_more=True)
+        first = pool.submit(call, run)
+        wait_until(lambda: provider.waiting == 1)
+        second = pool.submit(call, run)
+        wait_until(lambda: run.gateway._waiting_since_ns)
+        provider.release(holds_more=False)
+        assert (first.result(), second.result()) == (200, 200)
+        (bill,) = run.close()
+    assert (bill.delayed, bill.delay_ns > 0) == (1, True)
 
 
 def test_a_lone_call_gets_all_funds_after_concurrent_ones():
@@ -107,8 +121,17 @@ def test_provider_that_keeps_billing_is_read_to_the_end():
     assert (bill.estimated, bill.output_tokens) == (0, 9_000)
 
 
+class PausingOwner(PurseOwner):
+    def __init__(self, seed):
+        self.random = Random(seed)
+
+    def holds(self, request):
+        return self.random.random() < 0.3
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_invoice_stays_within_the_limit(seed):
+    """Mixes pauses, cancellations, hidden reasoning and a provider that keeps billing."""
     random = Random(seed)
     plan = [
         (random.random() < 0.3, int(10 ** random.uniform(1, 4.3)), random.choice([None, None, 800]))
@@ -122,7 +145,10 @@ def test_invoice_stays_within_the_limit(seed):
             assert call(run, tokens, max_completion_tokens=maximum) in {200, 402}
 
     limit = random.choice([60_000, 300_000, 1_000_000])
-    with ThreadPoolExecutor(8) as pool, limited(limit, keeps_billing=seed % 2) as (provider, run):
+    with (
+        ThreadPoolExecutor(8) as pool,
+        limited(limit, PausingOwner(seed), keeps_billing=seed % 2) as (provider, run),
+    ):
         list(pool.map(step, *zip(*plan, strict=True)))
         wait_until(lambda: len(provider.invoice) == len(provider.maxima))
         assert total(run.close()).calls == len(provider.invoice) > 0
