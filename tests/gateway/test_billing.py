@@ -8,7 +8,7 @@ import httpx2
 import openai
 import pytest
 
-from maxwell.gateway import paid_call_lifecycle
+from maxwell.gateway import client_stream
 from maxwell.gateway.budget import Purse
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 
@@ -182,7 +182,7 @@ def test_call_is_settled_after_client_disconnects(provider: Provider, start: Sta
 def test_call_is_settled_when_client_stalls(
     start: StartRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(paid_call_lifecycle, "CLIENT_WRITE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(client_stream, "CLIENT_WRITE_TIMEOUT_S", 0.2)
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 import msgspec
 from aiohttp import web
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
+from maxwell.gateway.cancellable_call import CancellableCall, can_cancel, close_when_abandoned
+from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import client_headers, read_response, relayed_response
 from maxwell.gateway.job_limits import hold_bytes, is_disconnected, release_bytes
@@ -21,7 +23,6 @@ from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.reservation import Reserved, Reserver
-from maxwell.gateway.stream_cancellation import OutputEstimate
 from maxwell.gateway.stream_parser import (
     STREAM_TYPES,
     Splitter,
@@ -31,12 +32,9 @@ from maxwell.gateway.stream_parser import (
 )
 from maxwell.gateway.token_count_cache import ENTRIES_MAX
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
-from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
-
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.loops.conversations import Conversation
     from maxwell.gateway.model_rate_lookup import ModelRates
@@ -46,9 +44,6 @@ if TYPE_CHECKING:
 
 DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
-CLIENT_WRITE_TIMEOUT_S: Final = 60.0
-"""Client write timeout, so that a stalled client cannot hold a reservation forever."""
-_DISCONNECT_POLL_S: Final = 0.2
 _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
 _PASSES_MAX: Final = 100
@@ -89,7 +84,7 @@ class Call:
         self._upstream = upstream
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
-        self._output: OutputEstimate | None = None
+        self._cancellable: CancellableCall | None = None
         """Set if the provider stops billing a stream that is cancelled."""
         self._is_settled = False
         self._is_sent = True
@@ -148,19 +143,15 @@ class Call:
             if not self._is_settled:
                 self._settle_unknown(failed=True)
 
-    @property
-    def _can_estimate(self) -> bool:
-        """Whether the call can be cancelled, and its cost follows from its text and duration."""
-        parsed = self._parsed
-        has_fees = parsed.search is not None or parsed.is_media or bool(parsed.unbounded)
-        return self._upstream.stops_billing and not has_fees
-
     async def _forward(self) -> web.StreamResponse:
         while True:
             self._is_sent = False
             data = await self._body.encode()
             self._is_sent = True
-            self._output = OutputEstimate() if self._can_estimate else None
+            if can_cancel(self._upstream, self._parsed):
+                self._cancellable = CancellableCall(
+                    self._api, self._parsed, self._upstream, self._reserver
+                )
             async with await self._upstream.send(
                 self._request, self._path, data, is_extra=self._is_probe
             ) as reply:
@@ -223,8 +214,8 @@ class Call:
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
         client = self._client = ClientStream(self._request, response)
         canceller = None
-        if self._output is not None:
-            canceller = asyncio.create_task(self._cancel_when_abandoned(reply, watch))
+        if self._cancellable is not None:
+            canceller = asyncio.create_task(close_when_abandoned(self._request, reply, watch))
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
@@ -251,55 +242,14 @@ class Call:
         await client.close()
         return response
 
-    async def _cancel_when_abandoned(
-        self, reply: aiohttp.ClientResponse, watch: UsageTracker
-    ) -> None:
-        """Closes the provider's stream after the client's, unless only its usage remains."""
-        while not watch.state.finished:
-            if is_disconnected(self._request):
-                reply.close()
-                return
-            await asyncio.sleep(_DISCONNECT_POLL_S)
-
     async def _settle_cancelled(self, state: StreamState, *, may_count: bool) -> None:
-        """Charges an estimate for a stream that was closed early, if the provider stops billing.
-
-        `may_count` allows a request to the provider's token-count endpoint.
-        """
-        if self._output is None or self._is_settled or state.finished or state.failed:
+        """Charges an estimate for a stream that was closed early, if the provider stops billing."""
+        if self._cancellable is None or self._is_settled or state.finished or state.failed:
             return
-        bound = self._reserved.bound
-        tokens = min(self._output.tokens(), self._body.limit or bound.longest)
-        most = bound.amount(tokens)
-        record = self._price_reported_input(state, tokens * self._parsed.choices)
-        if record is None:
-            try:
-                if may_count:
-                    with suppress(Refusal):
-                        bound = await self._reserver.tightest_bound()
-            finally:
-                self._settle_estimate(
-                    replace(self._record, output_tokens=tokens, used=bound.amount(tokens)), most
-                )
-        else:
-            self._settle_estimate(record, most)
-
-    def _price_reported_input(self, state: StreamState, output_tokens: int) -> CallRecord | None:
-        """Prices a stream that has reported its input, which includes the cached part."""
-        usage = self._api.read_usage(self._parsed, state.response)
-        if usage is None or len(usage.passes) != 1 or self._parsed.attempts:
-            return None
-        usage.passes[0][1]["output_tokens"] = max(output_tokens, usage.total("output_tokens"))
-        usage.cost_usd = None
-        try:
-            return price_usage(self._upstream, self._parsed, usage, self._reserver.at, self._record)
-        except ValueError:
-            return None
-
-    def _settle_estimate(self, record: CallRecord, most: Amount) -> None:
-        self._upstream.history.forget(self._parsed.conversation)
-        used = Amount(*map(min, astuple(record.used), astuple(most)))
-        self._settle(replace(record, used=used, estimated=True))
+        bound, limit = self._reserved.bound, self._body.limit
+        await self._cancellable.charge(
+            state, self._record, bound, limit, self._settle, may_count=may_count
+        )
 
     async def _relay_audio(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
@@ -334,8 +284,8 @@ class Call:
         return b"".join(forwarded)
 
     async def _process_event(self, event: bytes, watch: UsageTracker) -> bytes:
-        if self._output is not None:
-            self._output.add(event)
+        if self._cancellable is not None:
+            self._cancellable.output.add(event)
         if not is_large(event):
             return watch.process_event(event)
         forwarded, watch.state = await offload(
@@ -386,52 +336,3 @@ class Call:
             self._conversation.settle(record, self._reply)
         duration_ns = time.monotonic_ns() - self._started_ns
         self._budget_client.settle(self._reserved.number, replace(record, duration_ns=duration_ns))
-
-
-class ClientStream:
-    """Streams a response to a client that may disconnect or stall."""
-
-    def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        self._request = request
-        self._response = response
-        self._disconnected_at: float | None = None
-
-    @property
-    def disconnected_s(self) -> float:
-        """Seconds since the client disconnected, or 0."""
-        now = asyncio.get_running_loop().time()
-        return 0.0 if self._disconnected_at is None else now - self._disconnected_at
-
-    async def open(self) -> None:
-        """Sends the response headers."""
-        await self._run_or_abort(self._response.prepare(self._request))
-
-    async def write(self, data: bytes) -> None:
-        """Sends data, unless the client has disconnected."""
-        if data and self._disconnected_at is None:
-            await self._run_or_abort(self._response.write(data))
-
-    async def close(self) -> None:
-        """Ends the response normally."""
-        if self._disconnected_at is None:
-            await self._run_or_abort(self._response.write_eof())
-
-    async def fail(self, event: bytes) -> web.StreamResponse:
-        """Sends an error event, aborts the connection and returns the response."""
-        await self.write(event)
-        self.abort()
-        return self._response
-
-    def abort(self) -> None:
-        """Aborts the connection so that a truncated response does not look complete."""
-        if self._disconnected_at is None:
-            self._disconnected_at = asyncio.get_running_loop().time()
-        if self._request.transport is not None:
-            self._request.transport.abort()
-
-    async def _run_or_abort(self, step: Awaitable[object]) -> None:
-        try:
-            async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S):
-                await step
-        except (ConnectionError, aiohttp.ClientError, TimeoutError):
-            self.abort()

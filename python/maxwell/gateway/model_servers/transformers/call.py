@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import ModelRequest
 from maxwell.gateway.model_servers.metered_call import MeteredCall
@@ -19,7 +20,6 @@ from maxwell.gateway.model_servers.transformers.worker_protocol import (
     Finished,
     TextDelta,
 )
-from maxwell.gateway.paid_call_lifecycle import ClientStream
 
 if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import ServedTransformer
