@@ -136,6 +136,30 @@ def test_unbounded_calls_are_rejected_by_name_only_under_a_limit(start, bedrock)
     assert [call.used.cost_microusd for call in settled(steps)] == bedrock.invoice
 
 
+@pytest.mark.parametrize(
+    ("name", "in_body", "in_header"),
+    [
+        ("priority", {"serviceTier": {"type": "priority"}}, {"serviceTier": "priority"}),
+        (
+            "latency",
+            {"performanceConfig": {"latency": "optimized"}},
+            {"performanceConfigLatency": "optimized"},
+        ),
+    ],
+)
+def test_surcharges_are_rejected_only_under_a_dollar_limit(
+    start, bedrock, name, in_body, in_header
+):
+    with start(Purse(None, 1_000_000)) as (client, _):
+        with pytest.raises(client.exceptions.ValidationException, match=name):
+            client.converse(modelId=NOVA, messages=MESSAGES, **in_body)
+        with pytest.raises(client.exceptions.ValidationException, match=name):
+            client.invoke_model(modelId=NOVA, body=json.dumps({"messages": MESSAGES}), **in_header)
+    assert not bedrock.requests
+    with start(Purse(None, None)) as (client, _):
+        assert ANSWER in str(client.converse(modelId=NOVA, messages=MESSAGES, **in_body))
+
+
 def test_exception_in_a_stream_reaches_the_client(start):
     messages = [{"role": "user", "content": [{"text": "FAIL"}]}]
     with start(Purse(None, 5_000_000)) as (client, steps):

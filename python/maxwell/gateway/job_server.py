@@ -25,6 +25,7 @@ from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
+from maxwell.gateway.protocols.bedrock import reject_surcharges
 from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
@@ -180,6 +181,8 @@ class JobServer:
         requires = admit_features(
             parsed, upstream.name, account, caps_energy=self._setup.caps_energy
         )
+        if upstream.name == BEDROCK and requires[1]:
+            reject_surcharges(parsed, request.headers)
         if upstream.has_deployments and any(requires) and not parsed.is_media:
             error = await identify_deployment(
                 request, route, parsed.model, upstream, self._budget_client, account.purse

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_count, as_object, as_objects, as_text
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, ModelRequest
 from maxwell.gateway.protocols.anthropic import Messages
@@ -22,6 +23,8 @@ from maxwell.gateway.protocols.base import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell.gateway.json_values import Json
 
 _PUBLIC_ARN: Final = re.compile(r"arn:[^/]+:(?:foundation-model|inference-profile)/")
@@ -31,6 +34,7 @@ _METRICS: Final = "amazon-bedrock-invocationMetrics"
 _COUNT_KEYS: Final = ("messages", "system", "toolConfig", "additionalModelRequestFields")
 _TEXT_FORMATS: Final = ("csv", "html", "md", "txt")
 _NOVA_LIMIT: Final = "max_new_tokens"
+_OPTIMIZED: Final = "optimized"
 _PLAIN_COUNTS: Final = (
     ("inputTokenCount", "outputTokenCount"),
     ("prompt_token_count", "generation_token_count"),
@@ -43,6 +47,23 @@ def model_name(identifier: str) -> str:
     """Returns the model ID in an ARN. The ARN of an account's own resource is kept whole."""
     match = _PUBLIC_ARN.match(identifier)
     return identifier[match.end() :] if match else identifier
+
+
+def reject_surcharges(request: ModelRequest, headers: Mapping[str, str]) -> None:
+    """Raises a `Refusal` if a request asks for an option that costs more than the listed price.
+
+    `Converse` has these options in its body, and `InvokeModel` in headers.
+    """
+    for name, value, setting, header in (
+        ("priority tier", "priority", "service_tier", "Service-Tier"),
+        ("latency-optimized inference", _OPTIMIZED, "speed", "PerformanceConfig-Latency"),
+    ):
+        if value in {request.context.get(setting), headers.get(f"X-Amzn-Bedrock-{header}")}:
+            raise Refusal(
+                "request",
+                f"Bedrock's {name} is not served under a dollar limit because Maxwell does not "
+                "know its price; remove it from the request",
+            )
 
 
 class Converse(ApiAdapter):
@@ -69,6 +90,8 @@ class Converse(ApiAdapter):
         request.output_tokens = read_integer(config, _limit_key(config))
         request.thinking_tokens = as_count(as_object(extra.get("thinking")).get("budget_tokens"))
         request.context = _tier(body)
+        if as_object(body.get("performanceConfig")).get("latency") == _OPTIMIZED:
+            request.context["speed"] = _OPTIMIZED
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `inferenceConfig.maxTokens`."""
