@@ -212,3 +212,14 @@ def test_energy_refusal_names_the_energy_for_the_whole_dollar_limit(mode):
     advice = re.search(r"spending all .* USD needs about (.*J) in total", reason)
     assert advice, reason
     mode.run(Job(calls, spend_max=spend_max, energy_max=advice[1])).verify("bankrupt", "spend_max")
+
+
+@pytest.mark.slow
+@only("cluster")
+def test_limit_of_a_queued_job_is_not_raised(private_mode):
+    mode = private_mode()
+    mode.home.request("node", "drain", mode.worker.name)
+    run = mode.start(Job([one_cent_call()], spend_max="1USD"))
+    done = cli("fund", run.name, "--spend-max", "2USD", "--node", mode.home.state)
+    assert f"job {run.name!r} is not running" in done.err
+    mode.home.request("kill", run.name)

@@ -46,13 +46,7 @@ class JobFunding:
         """
         if row.home != self._member.name:
             return await self._post_to_peer(row.home, f"{row.name}/fund", TopUp("", credits))
-        row = await self._wait_for_start(row)
-        if row.state != "running":
-            raise NodeError(
-                f"job {row.name!r} is not running",
-                code="MX2002",
-                hint=f"run `maxwell why {row.name}` for details",
-            )
+        row = await self.require_running(row)
         if row.node == row.home:
             return await self._credit_local(row.name, credits)
         top_up = TopUp(await self._member.billing.reserve(row.account, credits), credits)
@@ -92,8 +86,12 @@ class JobFunding:
         if not await self._member.wait_until(is_recorded, timeout_s=CONFIRM_TIMEOUT_S):
             raise cluster_timeout_error(f"the limit of {row.name!r} may not survive a restart")
 
-    async def _wait_for_start(self, row: JobRow) -> JobRow:
-        """Returns a job's latest row, after waiting briefly for the job to leave `reserved`."""
+    async def require_running(self, row: JobRow) -> JobRow:
+        """Returns a job's latest row, after waiting briefly for the job to leave `reserved`.
+
+        Raises:
+            NodeError: MX2002 if the job is not running.
+        """
         reconciler = self._member.reconciler
 
         def current() -> JobRow:
@@ -103,7 +101,13 @@ class JobFunding:
         await self._member.wait_until(
             lambda: current().state != "reserved", timeout_s=CONFIRM_TIMEOUT_S
         )
-        return current()
+        if (row := current()).state != "running":
+            raise NodeError(
+                f"job {row.name!r} is not running",
+                code="MX2002",
+                hint=f"run `maxwell why {row.name}` for details",
+            )
+        return row
 
     async def apply_top_up(self, name: str, top_up: TopUp) -> api.Process:
         """Credits a local job once the cluster store shows the home node's reservation."""

@@ -357,8 +357,8 @@ class ClusterHandlers(LocalHandlers):
             requested = read_funding(body, row.name)
             if isinstance(requested, messages.Give):
                 found = await self.funding.fund(row, requested.credits)
-            elif (remote := await self._locator.remote_job(request)) is not None:
-                response = await self._locator.forward(remote.node, request, encode(body))
+            elif (row := await self.funding.require_running(row)).node != self._member.name:
+                response = await self._locator.forward(row.node, request, encode(body))
                 found = msgspec.json.decode(response.body, type=api.Process)
             else:
                 found = (await self._engine.request(requested, messages.ProcessList)).processes[0]
