@@ -174,3 +174,18 @@ def test_commands_stay_on_the_home_node(private_mode):
     assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd <= 30_000
     refused = cli("submit", "--node", mode.worker.state, *carry, cwd=empty)
     assert "submit the job on node home" in refused.err
+
+
+@pytest.mark.slow
+@only("node")
+def test_running_job_is_warned_that_a_new_limit_misses_unpriced_models(private_mode):
+    mode = private_mode(supply=())  # Under a power cap, models need no energy estimate either.
+    unpriced = chat(prompt(), model="acme/llama3.2")
+    plan = [PAUSE, unpriced, unpriced, one_cent_call()]
+    run = mode.start(Job(plan, funds=None))
+    run.await_pause()
+    mode.home.request("account", "limit", "default", "1USD/day")
+    run.resume()
+    warnings = mode.wait(run).warnings
+    assert warnings.count("daily limit does not count") == 1
+    assert "llama3.2 has no price" in warnings

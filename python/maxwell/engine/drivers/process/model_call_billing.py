@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Reserve, ServedTransformer
     from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.market.ledger import Ledger
-    from maxwell.records.model_bill import CallStep, ModelBill
+    from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
     from maxwell.records.run_metrics import ProcessRecord
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
@@ -113,6 +113,8 @@ class ModelCalls(PurseOwner):
             uses_account=context.mode != "command",
         )
         self.dollars: Final = CallDollars(ledger, entry)
+        self._requires_price = self.dollars.ceiling is not None
+        """Whether the gateway refuses unpriced models, which is decided when the command starts."""
         self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
         self.gateway: Final = Gateway(
             context.gateway_process,
@@ -294,12 +296,14 @@ class ModelCalls(PurseOwner):
         if step.step == "refused":
             self._monitor.check_refusal(step.call)
         elif step.step == "settled":
-            self._check_limits()
+            self._check_limits(step.call)
         if step.step != "refused":
             self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
 
-    def _check_limits(self) -> None:
+    def _check_limits(self, call: CallRecord) -> None:
         config = self._entry.config
+        if not self._requires_price and self._context.ledger.has_daily_limit(config.account):
+            self._monitor.check_priced(call)
         self._monitor.check_spending(self.dollars.grant_ceiling)
         if warning := self.dollars.take_daily_warning():
             self._entry.warnings.append(warning)

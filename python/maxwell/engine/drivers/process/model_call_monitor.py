@@ -65,6 +65,13 @@ class CallMonitor:
             reason = "".join(filter(str.isprintable, call.reason[:REASON_LENGTH_MAX]))
             self.warn("refusal", model, f"a call{model and ' to '}{model} was refused: {reason}")
 
+    def check_priced(self, call: CallRecord) -> None:
+        """Warns about a call under a daily limit that was set after the command started."""
+        if not (call.cost_source or call.failed):
+            model = shown_name(call.model)
+            text = f"{model} has no price, so the account's daily limit does not count its calls"
+            self.warn("unpriced", model, f"{text}; such calls are refused after the job restarts")
+
     def check_spending(self, ceiling_microusd: int | None) -> None:
         """Warns when most of a limit is spent. `ceiling_microusd` includes a grant's limit."""
         entry, config = self._entry, self._entry.config
