@@ -397,6 +397,7 @@ class Gateway:
             return
         blocked: set[int] = set()
         demand = self._count_calls()
+        totals: dict[int, tuple[Amount, int]] = {}
         for request in list(self._waiting.values()):
             if self._owner.holds(request):
                 if request.mode == "final":
@@ -412,7 +413,7 @@ class Gateway:
             if purse is not None and not must_wait:
                 amount = request.most
                 if request.enough is not None and demand[request.purse] > 1:
-                    amount = self._share(request, purse)
+                    amount = self._share(request, purse, totals)
                 funds = None if amount is None else purse.reserve(amount)
                 # Lower the output limit further only if no other call may release funds.
                 must_wait = funds is None and self._will_fit(purse, request)
@@ -432,6 +433,8 @@ class Gateway:
                     CallStep("reserved", request.id, request.purse, request.call, funds.amount)
                 )
                 self._concurrency[request.purse].on_reserved()
+                if total := totals.get(request.purse):
+                    totals[request.purse] = total[0] + funds.amount, total[1] + 1
                 granted = Granted(request.id, funds.amount, left, delay_ns=delay_ns)
                 self._uncommitted[request.id] = granted
             elif request.mode != "final":
@@ -449,11 +452,18 @@ class Gateway:
             self._concurrency.setdefault(number, Concurrency()).observe(counts[number])
         return counts
 
-    def _share(self, request: Reserve, purse: Purse) -> Amount | None:
-        """Returns a concurrent call's share of the funds, or None if it should wait for more."""
-        held = [call.funds.amount for call in self._held.values() if call.number == request.purse]
-        concurrency = self._concurrency[request.purse]
-        return concurrency.share(request, _available(purse), sum(held, NOTHING), len(held))
+    def _share(
+        self, request: Reserve, purse: Purse, totals: dict[int, tuple[Amount, int]]
+    ) -> Amount | None:
+        """Returns a concurrent call's share of the funds, or None if it should wait for more.
+
+        `totals` caches the sum and number of each budget's reservations.
+        """
+        number = request.purse
+        if number not in totals:
+            held = [call.funds.amount for call in self._held.values() if call.number == number]
+            totals[number] = sum(held, NOTHING), len(held)
+        return self._concurrency[number].share(request, _available(purse), *totals[number])
 
     def _release_committed(self) -> bool:
         """Sends the replies for persisted reservations; returns whether all have been sent."""
