@@ -333,6 +333,9 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     for model in plain["models"]:
         if not model["source"]:
             del model["source"]
+    for account in plain["accounts"]:
+        if account["daily_spend_max_microusd"] is None:
+            del account["daily_spend_max_microusd"]
     defaults = msgspec.to_builtins(ProcessConfig(name="", account=""))
     for process in plain["processes"]:
         for directory in process["dirs"]:
