@@ -93,8 +93,8 @@ class GatewayManager(Subsystem):
             ConfigError: the command has a limit that could not be enforced.
         """
         kept = unrouted_credentials(entry.config, self.ledger, environ)
-        if TOKEN_VARIABLE in kept and UNROUTED_TOKEN_WARNING not in entry.warnings:
-            entry.warnings.append(UNROUTED_TOKEN_WARNING)
+        if TOKEN_VARIABLE in kept:
+            entry.warnings[:] = dict.fromkeys([*entry.warnings, UNROUTED_TOKEN_WARNING])
         routed = {name: value for name, value in environ.items() if name not in kept}
         if not (needs_gateway(entry.config, routed) or self.transformers_of(entry)):
             return dict(environ)
