@@ -42,7 +42,9 @@ class Router(SubmissionRouter):
             directories=job.directories,
             rewards=SimpleNamespace(streams_of=lambda names: returning(None if names else ())),
             billing=SimpleNamespace(
-                check_account=returning, balance=lambda _: returning(150_000_000)
+                has_daily_limit=lambda account: returning(False),
+                check_account=returning,
+                balance=lambda _: returning(150_000_000),
             ),
         )
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import time
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import CANCEL_VARIABLE
@@ -22,8 +21,8 @@ _NOTICE_S: Final = 1
 """Time that a provider may take to notice the closed connection."""
 _BYTES_PER_TOKEN: Final = 4
 _STOPS_BILLING: Final = re.compile(
-    r"(?:.+\.)?api\.openai\.com|.+\.openai\.azure\.com"
-    r"|api\.(?:anthropic\.com|deepseek\.com|together\.xyz|x\.ai)"
+    r"https://(?:(?:[\w-]+\.)?api\.openai\.com|[\w-]+\.openai\.azure\.com"
+    r"|api\.(?:anthropic\.com|deepseek\.com|together\.xyz|x\.ai))(?:/|$)"
 )
 """Hosts that stop generating when the connection closes, as listed in OpenRouter's manual."""
 _TEXT: Final = re.compile(
@@ -53,7 +52,7 @@ def cancelling_providers(
         for name, provider in providers.items()
         if provider.ready
         if (name in named and provider.address != PROVIDERS[name].address)
-        or _STOPS_BILLING.fullmatch(urlsplit(provider.address).netloc)
+        or _STOPS_BILLING.match(provider.address)
     )
 
 

@@ -367,7 +367,7 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
 
 
 def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give | Allow:
-    """Validates a funding request; raises `ConfigError` (MX1003 to MX1009) if invalid."""
+    """Validates a funding request; raises `ConfigError` (MX1004 to MX1009) if invalid."""
     if body.spend_max is not None or body.resume:
         if is_account or body.energy is not None:
             raise ConfigError(
@@ -379,7 +379,7 @@ def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give | A
         limit = None if cost is None else parse_cost_microusd(cost, what="spend_max")
         return Allow(name, limit, body.resume)
     if body.energy is None:
-        raise ConfigError("energy: missing", code="MX1003", hint='use a value such as "5 J"')
+        raise ConfigError("energy: missing", code="MX1004", hint='use a value such as "5 J"')
     credits = parse_energy_uj(body.energy, what="energy")
     if not credits:
         raise ConfigError(
