@@ -11,7 +11,15 @@ from conformance import only
 from conformance.deployment import cli, spawn
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, call_drawing, chat, ignore_refusal, one_cent_call, prompt
+from conformance.steps import (
+    PAUSE,
+    call_drawing,
+    chat,
+    ignore_refusal,
+    one_cent_call,
+    parallel,
+    prompt,
+)
 from conformance.test_pause import await_paused, status
 from support.program import await_true
 
@@ -99,6 +107,39 @@ def test_job_waits_at_its_limit_until_it_is_raised(mode):
     assert not any(line.truncated for line in result.invoice.lines)
 
 
+@pytest.mark.slow
+@only("node")
+def test_pause_warning_names_a_sufficient_limit_and_ends_with_the_pause(mode):
+    run = mode.start(Job([one_cent_call()] * 3, spend_max="0.025USD", on_spend_max="pause"))
+    warning = await_paused(mode, run)["warnings"][-1]
+    assert "stopped when its pause reserve runs out" in warning
+    limit = re.findall(r"--spend-max ([\d.]+)USD`", warning)[0]
+    printed = mode.home.request("fund", run.name, "--spend-max", f"{limit}USD")
+    assert f"--spend-max is now {limit} USD" in printed
+    run.job = Job(spend_max=f"{limit}USD")
+    result = mode.wait(run).verify("finished")
+    assert result.statuses == [200] * 3
+    assert "paused because" not in result.warnings + mode.why(run)
+
+
+@pytest.mark.slow
+@only("node")
+def test_pause_warning_counts_calls_that_settle_during_the_pause(mode, request):
+    large = chat(prompt(8_000, output_tokens=900), max_tokens=900)
+    plan = [parallel([one_cent_call(hold=True)], [PAUSE, large])]
+    run = mode.start(Job(plan, spend_max="0.025USD", on_spend_max="pause"))
+    run.await_pause()
+    await_true("the first call is in flight", lambda: run.invoice.lines)
+    run.resume()
+    assert "only 0.025 USD of" in await_paused(mode, run)["reason"]
+    request.addfinalizer(mode.provider.release.clear)
+    mode.provider.release.set()
+    await_true("the amount is updated", lambda: "only 0.015 USD of" in status(mode, run)["reason"])
+    (warning,) = (text for text in status(mode, run)["warnings"] if "paused because" in text)
+    assert "only 0.015 USD of" in warning
+    mode.home.request("kill", run.name)
+
+
 @pytest.mark.extended
 @only("node")
 def test_held_job_is_stopped_when_its_reserve_runs_out(mode):
@@ -123,6 +164,22 @@ def test_raised_limit_survives_a_restart(private_mode):
     await_true("the new attempt is listed", lambda: status(mode, run)["restarts"] == 1)
     assert await_paused(mode, run)["spend_max_microusd"] == 25_000
     assert run.invoice.total_microusd == 20_000
+
+
+@pytest.mark.slow
+@only("cluster")
+def test_limit_raised_through_another_node_moves_with_the_job(private_mode):
+    mode = private_mode()
+    mode.home.request("node", "drain", mode.worker.name)
+    mode.home.request("node", "drain", mode.home.name, "--off")
+    options = {"spend_max": "0.015USD", "on_spend_max": "pause", "restart": "lost"}
+    run = mode.start(Job([one_cent_call()] * 9, **options))
+    await_paused(mode, run)
+    mode.home.request("node", "drain", mode.worker.name, "--off")
+    mode.worker.request("fund", run.name, "--spend-max", "0.025USD")
+    mode.home.request("node", "drain", mode.home.name)
+    await_true("the job has moved", lambda: len(run.events("start")) == 2)
+    assert await_paused(mode, run)["spend_max_microusd"] == 25_000
 
 
 @pytest.mark.extended
@@ -161,6 +218,7 @@ def test_looping_job_waits_for_the_operator(mode):
     assert f"maxwell fund {run.name} --resume" in await_paused(mode, run)["reason"]
     mode.home.request("fund", run.name, "--resume")
     assert mode.wait(run).verify("finished").statuses == [200] * LOOP_STEPS
+    assert "paused because" not in mode.why(run)
 
 
 @pytest.mark.extended

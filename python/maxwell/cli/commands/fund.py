@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
 from maxwell.cli.daemon_connection import (
@@ -43,7 +45,13 @@ def command(
         raise click.UsageError("specify either ENERGY, or --spend-max or --resume")
     with connect(node) as client:
         process = client.process(name).fund(energy, spend_max=spend_max, resume=resume)
-    print_process(process, json=json)
+    if spend_max is not None and process.spend_max_microusd is not None and not json:
+        from maxwell.units import format_cost
+
+        limit = format_cost(process.spend_max_microusd, exact=True)
+        sys.stdout.write(f"{name}: --spend-max is now {limit}\n")
+    else:
+        print_process(process, json=json)
     if process.outcome is None and process.paused and process.reason:
         print_warning(f"{name} remains {process.reason}")
     elif energy and process.paused and process.balance_credits <= process.pause_reserve_credits:

@@ -305,6 +305,8 @@ class ModelCalls(PurseOwner):
         if not self._requires_price and self._context.ledger.has_daily_limit(config.account):
             self._monitor.check_priced(call)
         self._monitor.check_spending(self.dollars.grant_ceiling)
+        self.hold.update()
+        self._monitor.set_pause(self.hold.notice)
         if warning := self.dollars.take_daily_warning():
             self._entry.warnings.append(warning)
             self._publish_warning(warning)
@@ -313,8 +315,7 @@ class ModelCalls(PurseOwner):
 
     def _announce_hold(self) -> None:
         self._context.wake(self._entry)
-        if notice := self.hold.notice:
-            self._monitor.warn("pause", notice, notice)
+        self._monitor.set_pause(self.hold.notice)
 
     def _publish_warning(self, text: str) -> None:
         self._context.journal.warn_about(self._context.now_ns, self._entry.name, text)

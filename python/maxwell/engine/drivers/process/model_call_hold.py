@@ -29,6 +29,8 @@ class _Hold(NamedTuple):
     remedy: str
     """The options of `maxwell fund` that end the hold; empty if nothing does."""
     conversation: int = 0
+    needed_microusd: int = 0
+    """The amount that a call held at `spend_max` must be able to reserve."""
 
 
 class CallHold:
@@ -36,12 +38,12 @@ class CallHold:
 
     Args:
         entry: the command.
-        on_hold: called when a hold begins.
+        on_change: called when a hold begins or is released.
     """
 
-    def __init__(self, entry: ProcessEntry, on_hold: Callable[[], None]) -> None:
+    def __init__(self, entry: ProcessEntry, on_change: Callable[[], None]) -> None:
         self._entry = entry
-        self._on_hold = on_hold
+        self._on_change = on_change
         self._hold: _Hold | None = None
         self._ends_at_uj = 0
         """The command's `local_uj` at which the pause reserve is spent."""
@@ -58,7 +60,7 @@ class CallHold:
             default = default_reserve(entry.initial_credits, memory_bytes)
             reserve = (entry.config.pause_reserve_uj or default) if hold.remedy else 0
             self._ends_at_uj = entry.local_uj + reserve
-            self._on_hold()
+            self._on_change()
         return self._hold is not None
 
     def _for_loop(self, request: Reserve) -> _Hold | None:
@@ -77,15 +79,26 @@ class CallHold:
         # A sub-budget has its own limit.
         if self._entry.config.on_spend_max != "pause" or limit is None or request.purse:
             return None
-        left = limit - total(self._entry.usage.models).cost_microusd
         needed = (request.useful or request.most).cost_microusd
-        if needed <= left:
-            return None
+        return self._at_limit(needed) if needed > limit - self._spent_microusd else None
+
+    @property
+    def _spent_microusd(self) -> int:
+        return total(self._entry.usage.models).cost_microusd
+
+    def _at_limit(self, needed: int) -> _Hold:
+        limit, spent = self._entry.config.spend_max_microusd or 0, self._spent_microusd
         problem = (
             f"its next model call may cost {format_cost(needed)}, but only "
-            f"{format_cost(max(0, left))} of --spend-max {format_cost(limit)} is left"
+            f"{format_cost(max(0, limit - spent))} of --spend-max {format_cost(limit)} is left"
         )
-        return _Hold("spend_max", problem, "--spend-max COST")
+        smallest = format_cost(spent + needed, exact=True).replace(" ", "")
+        return _Hold("spend_max", problem, f"--spend-max {smallest}", needed_microusd=needed)
+
+    def update(self) -> None:
+        """Updates the amounts of a hold at `spend_max`, after a concurrent call has settled."""
+        if self._hold is not None and self._hold.cause == "spend_max":
+            self._hold = self._at_limit(self._hold.needed_microusd)
 
     @property
     def cause(self) -> Cause | None:
@@ -103,7 +116,8 @@ class CallHold:
         if self._hold is None or not self.reserve_credits:
             return None
         command = f"maxwell fund {self._entry.name} {self._hold.remedy}"
-        return f"paused because {self._hold.problem}; `{command}` lets it continue"
+        more = " or more" if self._hold.cause == "spend_max" else ""
+        return f"paused because {self._hold.problem}; `{command}`{more} lets it continue"
 
     @property
     def status(self) -> ExitStatus | None:
@@ -123,3 +137,4 @@ class CallHold:
             if cause == "loop":
                 self._allowed.add(self._hold.conversation)
             self._hold = None
+            self._on_change()

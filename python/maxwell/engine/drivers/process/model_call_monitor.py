@@ -37,6 +37,7 @@ class CallMonitor:
         self._subjects: dict[str, set[object]] = {}
         self.loop: Loop | None = None
         self._conversation = 0
+        self._pause_warning: str | None = None
 
     def warn(self, kind: str, subject: object, text: str) -> None:
         """Gives a warning, unless there has been one of this kind about `subject`."""
@@ -45,6 +46,19 @@ class CallMonitor:
             subjects.add(subject)
             self._entry.warnings.append(text)
             self._publish(text)
+
+    def set_pause(self, notice: str | None) -> None:
+        """Replaces the warning about the current pause; None removes it."""
+        text = notice and f"{notice}; the job is stopped when its pause reserve runs out"
+        previous, self._pause_warning = self._pause_warning, text
+        if text == previous:
+            return
+        if previous in self._entry.warnings:
+            self._entry.warnings.remove(previous)
+        if text:
+            self._entry.warnings.append(text)
+            if previous is None:
+                self._publish(text)
 
     def check_loop(self, call: CallRecord) -> None:
         """Warns about a loop that will not pause or stop the command."""
