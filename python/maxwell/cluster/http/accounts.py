@@ -87,6 +87,7 @@ class AccountHandlers:
         body = await read_json_body(request, api.Fund)
         node, name = await self._homes.of_account(request.path_params["name"])
         operation = read_funding(body, name, is_account=True)
+        assert body.energy is not None  # `read_funding` requires it for an account.
         return json_response(
             await self._apply(node, operation, requests.fund_account(name, body.energy))
         )
