@@ -174,6 +174,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         energy_basis=None,
         vm=None,
         replies=replay.replies,
+        loop=None,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,
