@@ -81,6 +81,7 @@ class Member:
     """
 
     relay: Relay
+    client: Client
 
     def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
         self._config = config
@@ -137,6 +138,18 @@ class Member:
         """All cluster jobs; empty while another node holds this node's name."""
         return {} if self.reconciler.has_name_conflict else self.reconciler.jobs
 
+    async def load_job(self, name: str) -> JobRow | None:
+        """Returns any job's row."""
+        return self.jobs.get(name)
+
+    async def load_nodes(self) -> dict[str, NodeRow]:
+        """Returns the latest heartbeat of every member."""
+        return self.reconciler.members
+
+    def has_jobs_of(self, home: str) -> bool:
+        """Returns whether the cache has every unsettled job of a home node."""
+        return self.is_connected and home in self.reconciler.nodes
+
     def _free_slots(self) -> int:
         return JOBS_MAX - len(self.reconciler.attempts)
 
@@ -187,7 +200,7 @@ class Member:
 
     async def _join(self) -> tuple[Client, ClusterStore]:
         """Connects to NATS and opens the stream, retrying indefinitely."""
-        client = await self._connect()
+        client = self.client = await self._connect()
         await self.pinned.start()
         store = ClusterStore(
             client,

@@ -22,7 +22,7 @@ _TRUNCATED_LENGTH: Final = 4_096
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason",
+    "reason", "batch",
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",

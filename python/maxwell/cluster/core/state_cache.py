@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
-from maxwell.cluster.core.state_schema import NO_COST
+from maxwell.cluster.core.state_schema import NO_COST, QUEUE_SCHEMA
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
@@ -192,6 +192,37 @@ class ClusterState:
     def members(self) -> dict[str, NodeRow]:
         """The rows of all nodes that have not been removed, including those that are down."""
         return {name: row for name, row in self.nodes.items() if not row.is_removed}
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether every member supports `QUEUE_SCHEMA`."""
+        return all(node.schema_max >= QUEUE_SCHEMA for node in self.members.values())
+
+    @property
+    def unsettled(self) -> dict[str, JobRow]:
+        """The cached rows that still need work."""
+        return {name: row for name, row in self.jobs.items() if not row.is_settled}
+
+    @property
+    def group(self) -> list[str]:
+        """The nearest peers that are up, successors first."""
+        return self._ring_after(self.name)[:8]
+
+    def successor_of(self, node: str) -> str:
+        """Returns the next node that is up, or an empty string."""
+        return next(iter(self._ring_after(node)), "")
+
+    def _ring_after(self, node: str) -> list[str]:
+        names = (row.name for row in self.nodes.values() if row.is_up and row.name != node)
+        return sorted(names, key=lambda name: (name < node, name))
+
+    def holder_of(self, home: str) -> str:
+        """Returns the node that holds the accounts that were opened on `home`."""
+        return next((n.name for n in self.nodes.values() if n.is_up and home in n.adopted), home)
+
+    def account_of(self, row: JobRow) -> str:
+        """Returns the name that a job's account has in this node's ledger, if it is held here."""
+        return row.account if row.home == self.name else f"{row.account}@{row.home}"
 
     @property
     def has_work(self) -> bool:

@@ -12,7 +12,9 @@ import msgspec
 from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 
-SCHEMA_VERSION: Final = max(3, *(option.schema for option in JOB_OPTIONS))
+QUEUE_SCHEMA: Final = 5
+"""The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
+SCHEMA_VERSION: Final = max(QUEUE_SCHEMA, *(option.schema for option in JOB_OPTIONS))
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -73,6 +75,8 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The model providers that the node's environment configures."""
     discount_ppm: int = 0
     """The credits per microjoule that the node waives for jobs that leave an overheated peer."""
+    adopted: tuple[str, ...] = ()
+    """The nodes whose accounts this node has taken over."""
 
     @property
     def is_up(self) -> bool:
@@ -249,6 +253,13 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The overheated node that the previous attempt left. An older node may drop it."""
     discount_ppm: int = 0
     """The latest attempt's `RemoteAttempt.discount_ppm`, which outlasts its bill."""
+    batch: str = ""
+    """The name of the job's batch. An older node may drop it."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the job has ended, is paid for and has no results left to deliver."""
+        return self.state == "ended" and not (self.lives or self.grants or self.folder_at)
 
     @property
     def is_movable(self) -> bool:
