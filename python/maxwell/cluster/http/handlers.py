@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
+    from starlette.routing import Route
+
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
@@ -171,6 +173,7 @@ class ClusterHandlers(LocalHandlers):
             member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
         )
         self.funding: Final = JobFunding(member, engine)
+        self.peer_routes: Final[list[Route]] = []
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
