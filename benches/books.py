@@ -70,7 +70,7 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     slots = {pid: SimpleNamespace(**dict.fromkeys(FIELDS, 0)) for pid in entries}
     books.commit_boot(BootRecord(boot=1), ledger)
     books.track(
-        cast("ProcessTable", SimpleNamespace(known=entries, last_pid=leases)),
+        cast("ProcessTable", SimpleNamespace(known=entries, last_pid=leases, unreaped=())),
         RewardBook((), ledger),
     )
     for pid, slot in slots.items():

@@ -10,7 +10,6 @@ import pytest
 
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, frame, log_path
 from maxwell.api.log_reader import LogFormat, LogReader
-from maxwell.records.segments import RetentionPolicy
 
 FORMATS = [LogFormat(stream, text) for stream in (None, STDERR) for text in (False, True)]
 
@@ -73,5 +72,8 @@ def test_retention_counts_and_deletes_both_segments_after_a_restart(tmp_path):
     for _ in range(4):
         writer.write(1, STDOUT, b"x" * 10_000)
     assert len(list(tmp_path.iterdir())) == 2
-    LogWriter(tmp_path, RetentionPolicy(total_bytes=15_000))
+    writer = LogWriter(tmp_path)
+    assert [pid for pid, _ in writer.files()] == [1]
+    assert writer.disk_bytes(1) == sum(path.stat().st_size for path in tmp_path.iterdir())
+    writer.delete(1)
     assert not list(tmp_path.iterdir())

@@ -8,8 +8,7 @@ import pytest
 from daemon.fake_engine import process
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
-from maxwell.daemon.services.restarts import has_failed
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 
 ENGINE_REASONS = [
     "the node was shut down",
@@ -40,7 +39,9 @@ def test_reason_does_not_change_how_a_killed_job_continues(tmp_path, reason):
     reported = report_exit(tmp_path, "kill_requested", reason)
     assert reported == report_exit(tmp_path, "kill_requested", "enough")
     assert not reported["is_lost"]
-    assert has_failed(MagicMock(exit_status=ExitStatus("killed", "kill_requested", reason)))
+    assert ProcessEntry.has_failed.fget(
+        MagicMock(exit_status=ExitStatus("killed", "kill_requested", reason))
+    )
 
 
 @pytest.mark.parametrize("cause", ["node_shutdown", "migrated"])

@@ -42,11 +42,14 @@ def provider() -> Iterator[Provider]:
         yield server
 
 
-# The daemon's wall clock runs ahead by as many seconds as the file `clock` has bytes.
+# The daemon's clocks run ahead by as many seconds as the file `clock` has bytes.
 DAEMON = """
 import os, time
-real_time = time.time
-time.time = lambda: real_time() + os.path.getsize({clock!r})
+real_ns, real_clock_ns = time.time_ns, time.clock_gettime_ns
+ahead_ns = lambda: os.path.getsize({clock!r}) * 10**9
+time.time_ns = lambda: real_ns() + ahead_ns()
+time.time = lambda: time.time_ns() / 1e9
+time.clock_gettime_ns = lambda id: real_clock_ns(id) + (id == time.CLOCK_BOOTTIME) * ahead_ns()
 """
 
 

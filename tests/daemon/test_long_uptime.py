@@ -22,6 +22,7 @@ from maxwell.daemon.storage.state import BootRecord, PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.market.rewards import RewardBook
+from maxwell.records.node_clock import NodeClock
 from receipts.simulated_node import SimulatedNode
 
 DAY_S = 86_400
@@ -33,8 +34,10 @@ class LongNode(SimulatedNode):
     def __init__(self, state: Path, **options: Any) -> None:
         super().__init__(state, lambda: Store(state / "node.db"), **options)
         self.persistent = PersistentState(self.store, RollbackFence(state, self.store))
-        self.usage = UsageTracker(self.store, now_s=lambda: self.now_ns / 1e9)
-        self.living = SimpleNamespace(known=self.entries, last_pid=0)
+        self.usage = UsageTracker(
+            self.store, clock=NodeClock(wall=lambda: self.now_ns, boot=lambda: self.now_ns)
+        )
+        self.living = SimpleNamespace(known=self.entries, last_pid=0, unreaped=())
         self.ledger.track()
         self.persistent.commit_boot(BootRecord(boot=1), self.ledger)
         self.persistent.track(cast("ProcessTable", self.living), RewardBook((), self.ledger))

@@ -21,6 +21,7 @@ from maxwell.daemon.storage import usage
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.records.node_clock import NodeClock
 
 DAY_S = 86_400
 pytestmark = pytest.mark.native
@@ -47,8 +48,13 @@ class SimulatedNode:
         self.living: list[ProcessEntry] = []
         self.store = Store(self.path)
         self.usage = UsageTracker(
-            self.store, retention_days=self.retention_days, now_s=lambda: self.now_s
+            self.store,
+            retention_days=self.retention_days,
+            clock=NodeClock(wall=self.now_ns, boot=self.now_ns),
         )
+
+    def now_ns(self) -> int:
+        return int(self.now_s) * 10**9
 
     def commit(self) -> None:
         self.store.commit()

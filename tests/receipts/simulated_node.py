@@ -22,8 +22,8 @@ from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.market.ledger import Ledger
+from maxwell.records.node_clock import NodeClock
 from maxwell.records.run_metrics import exit_event_fields
-from maxwell.records.wall_clock import MonotonicWallClock
 from receipts.synthetic_run import signer
 
 S = 1_000_000_000
@@ -121,8 +121,8 @@ class SimulatedNode:
         self.records = AuditLog(
             self.store,
             self.state / "records",
-            dates=MonotonicWallClock(
-                lambda: self.now_ns + self.clock_offset_ns, lambda: self.now_ns
+            clock=NodeClock(
+                wall=lambda: self.now_ns + self.clock_offset_ns, boot=lambda: self.now_ns
             ),
             **self.options,
         )

@@ -13,15 +13,13 @@ from __future__ import annotations
 import errno
 import os
 import struct
-import time
-from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from maxwell.records.segments import FILE_BYTES_MIN, RetentionPolicy
+from maxwell.records.segments import FILE_BYTES_MIN
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from pathlib import Path
 
 LOG_BYTES_MAX: Final = 16 << 20
@@ -32,8 +30,6 @@ HEADER_BYTES: Final = 5
 STDOUT: Final = 1
 STDERR: Final = 2
 NOTE: Final = 0
-LOGS_MAX: Final = 10_000
-"""Maximum number of retained logs of exited processes."""
 HEADROOM_BYTES_MAX: Final = 64 << 20
 HEADROOM_DIVISOR: Final = 25
 """Logs leave 4 % of the disk free, up to `HEADROOM_BYTES_MAX`. ext4 itself withholds up to 2 %."""
@@ -99,44 +95,25 @@ class LogPosition:
 
 
 class LogWriter:
-    """Writes process logs and enforces their retention policy.
-
-    Logs of exited processes survive daemon restarts until they exceed the size, age or count limit.
+    """Writes, measures and deletes process logs.
 
     Args:
         directory: the log directory; created if missing.
-        retention: retention policy for the logs of exited processes.
-        now: returns Unix time in seconds.
         bytes_max: maximum log size of a process without an attached client.
 
     Attributes:
         write_errors: the error message of each process whose latest write failed.
     """
 
-    def __init__(
-        self,
-        directory: Path,
-        retention: RetentionPolicy | None = None,
-        *,
-        now: Callable[[], float] = time.time,
-        bytes_max: int = LOG_BYTES_MAX,
-    ) -> None:
+    def __init__(self, directory: Path, *, bytes_max: int = LOG_BYTES_MAX) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
         self._directory = directory
-        self._retention = retention or RetentionPolicy()
-        self._now = now
         self._lengths: dict[int, int] = {}
         """The size of each log's current segment."""
-        self._rotated_lengths: dict[int, int] = {}
         self._positions: dict[int, LogPosition] = {}
         self._bytes_max = bytes_max
         self._attached: set[int] = set()
         self.write_errors: dict[int, str] = {}
-        existing = sorted(_logs_in(directory))
-        self._ended = deque((pid, size, written_s) for written_s, pid, size in existing)
-        """PID, size and last write time of each finished log, oldest first."""
-        self._ended_bytes = sum(max(size, FILE_BYTES_MIN) for _, size, _ in self._ended)
-        self._sweep()
 
     def attach(self, pid: int) -> None:
         """Raises a process's log size limit to `ATTACHED_BYTES_MAX`."""
@@ -145,8 +122,6 @@ class LogWriter:
     def continue_log(self, old_pid: int, pid: int) -> None:
         """Makes the log of an earlier boot's process the beginning of a new process's log."""
         old, new = log_path(self._directory, old_pid), log_path(self._directory, pid)
-        self._ended = deque(log for log in self._ended if log[0] != old_pid)
-        self._ended_bytes = sum(max(size, FILE_BYTES_MIN) for _, size, _ in self._ended)
         with suppress(OSError), old.open("rb") as segment:
             position = LogPosition.read(segment) or LogPosition()
             for stream, content in FrameDecoder().feed(segment.read()):
@@ -157,7 +132,6 @@ class LogWriter:
             old.rename(new)
             self._positions[pid], self._lengths[pid] = position, segment.tell()
             rotated_path(old).rename(rotated_path(new))
-            self._rotated_lengths[pid] = rotated_path(new).stat().st_size
 
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
         """Appends output and returns the total bytes logged so far, or None if the write failed."""
@@ -189,7 +163,7 @@ class LogWriter:
         if self._lengths.get(pid, 0) >= limit // 2 + _POSITION.size:
             with suppress(FileNotFoundError):
                 path.replace(rotated_path(path))
-            self._rotated_lengths[pid], self._lengths[pid] = self._lengths[pid], 0
+            self._lengths[pid] = 0
 
     @staticmethod
     def _append(path: Path, length: int, encoded: bytes) -> None:
@@ -204,37 +178,40 @@ class LogWriter:
         finally:
             os.close(descriptor)
 
-    def end(self, pid: int) -> None:
-        """Makes an exited process's log subject to the retention policy."""
-        size = self._lengths.get(pid)
-        if size is not None:
-            size += self._rotated_lengths.get(pid, 0)
-            self._ended.append((pid, size, self._now()))
-            self._ended_bytes += max(size, FILE_BYTES_MIN)
-            self._sweep()
-
     def forget(self, pid: int) -> None:
         """Drops the in-memory state of an exited process."""
         self.write_errors.pop(pid, None)
         self._attached.discard(pid)
         self._lengths.pop(pid, None)
-        self._rotated_lengths.pop(pid, None)
         self._positions.pop(pid, None)
 
-    def _sweep(self) -> None:
-        """Deletes the oldest logs until the retention limits are met."""
-        oldest_s = self._now() - self._retention.age_ns / 1e9
-        while self._ended:
-            pid, size, ended_s = self._ended[0]
-            is_full = self._ended_bytes > self._retention.total_bytes or len(self._ended) > LOGS_MAX
-            if not is_full and ended_s >= oldest_s:
-                return
-            self._ended.popleft()
-            self._ended_bytes -= max(size, FILE_BYTES_MIN)
-            path = log_path(self._directory, pid)
-            for segment in (rotated_path(path), path):
-                with suppress(OSError):
-                    segment.unlink()
+    def disk_bytes(self, pid: int) -> int:
+        """Returns the disk space of a process's log; 0 if it has none."""
+        size = 0
+        for segment in self._segments(pid):
+            with suppress(OSError):
+                size += max(FILE_BYTES_MIN, os.lstat(segment).st_size)
+        return size
+
+    def delete(self, pid: int) -> None:
+        """Deletes a process's log, if it has one."""
+        for segment in self._segments(pid):
+            with suppress(OSError):
+                os.unlink(segment)
+
+    def files(self) -> Iterator[tuple[int, os.DirEntry[str]]]:
+        """Yields each log's PID and newest segment."""
+        with suppress(FileNotFoundError), os.scandir(self._directory) as entries:
+            for entry in entries:
+                name = entry.name.removesuffix(_ROTATED_SUFFIX)
+                number = name.removesuffix(_SUFFIX)
+                is_log = number != name and number.isdecimal()
+                if is_log and (name == entry.name or not (self._directory / name).exists()):
+                    yield int(number), entry
+
+    def _segments(self, pid: int) -> tuple[str, str]:
+        path = f"{self._directory}/{pid}{_SUFFIX}"  # `Path` would cost more than the system calls.
+        return path + _ROTATED_SUFFIX, path
 
 
 def _check_headroom(descriptor: int, size: int) -> None:
@@ -244,19 +221,6 @@ def _check_headroom(descriptor: int, size: int) -> None:
     headroom = min(HEADROOM_BYTES_MAX, disk.f_blocks * disk.f_frsize // HEADROOM_DIVISOR)
     if headroom and disk.f_bfree * disk.f_frsize - size < headroom:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-
-def _logs_in(directory: Path) -> list[tuple[float, int, int]]:
-    """Returns the modification time, PID and total size of each log."""
-    logs: dict[int, tuple[float, int, int]] = {}
-    with os.scandir(directory) as entries:
-        for entry in entries:
-            number, suffix = os.path.splitext(entry.name.removesuffix(_ROTATED_SUFFIX))
-            if suffix == _SUFFIX and number.isdecimal():
-                pid, status = int(number), entry.stat(follow_symlinks=False)
-                written_s, _, size = logs.get(pid, (0.0, pid, 0))
-                logs[pid] = max(written_s, status.st_mtime), pid, size + status.st_size
-    return list(logs.values())
 
 
 def rotated_path(path: Path) -> Path:

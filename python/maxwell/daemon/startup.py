@@ -71,8 +71,8 @@ def open_and_recover(
     store = Store(state.database)
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
-    usage = UsageTracker(store, retention_days=usage_days)
-    audit_log = AuditLog(store, state.records, keep=retention)
+    usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)
+    audit_log = AuditLog(store, state.records, keep=retention, clock=persistent.clock)
     recovered = recover(persistent, meters)
     usage.grants = persistent.grants.load()
     usage.recover(

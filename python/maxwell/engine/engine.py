@@ -15,6 +15,7 @@ from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZ
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.process_state import MOVED, TREND_NS, ExitStatus, ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
+from maxwell.engine.core.start_gate import StartGate
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.errors import GuestError
 from maxwell.records.run_metrics import exit_event_fields
@@ -80,6 +81,7 @@ class Engine(ABC):
         self.stopping: ExitStatus | None = None
         self.commit: Callable[[], bool] = lambda: True
         """A callback that persists the ledger. Paid external calls wait until it returns True."""
+        self.start_gate: Final = StartGate()
         self.usage_store = UsageStore()
         self.subsystems: tuple[Subsystem, ...] = ()
         self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}

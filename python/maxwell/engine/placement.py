@@ -145,7 +145,7 @@ class Placement(Subsystem):
 
     def place(self, entry: ProcessEntry) -> None:
         """Starts a process on its least loaded cell, if the host has room and it can be funded."""
-        if self._engine.stopping is not None:
+        if self._engine.stopping is not None or self._engine.start_gate.is_blocked:
             return
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
@@ -180,6 +180,7 @@ class Placement(Subsystem):
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         self._processes.place(entry)
+        self._engine.start_gate.add(entry.pid)
         self.send(entry, credits, min(cells, key=self._load_of))
         self._engine.journal.event(
             "spawned",

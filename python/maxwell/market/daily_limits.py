@@ -44,7 +44,7 @@ class DailyLimits:
     """
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
-        self._clock = clock
+        self.clock = clock
         self._by_account: dict[str, DailySpend] = {}
         self._reserved: Counter[str] = Counter()
         """The part of each account's spending that this boot may still release."""
@@ -69,6 +69,16 @@ class DailyLimits:
             row.day = self._today()  # Lets the operator recover from a clock that was far ahead.
         self._store(account, row)
         self.needs_commit = True
+
+    def follow_step(self, step_s: int) -> None:
+        """Carries today's spending over to the new date, after the clock has jumped by `step_s`."""
+        today, before = self._today(), (int(self.clock()) - step_s) // DAY_S
+        for account, row in self._by_account.items():
+            if row.day < before:
+                row.day = min(row.day, today - 1)
+            elif row.day != today + 1:  # After a short step back, midnight must not count twice.
+                row.day = today
+            self._changed.add(account)
 
     def close(self, account: str) -> None:
         """Forgets a closed account."""
@@ -132,7 +142,7 @@ class DailyLimits:
         return self.describe(account)
 
     def _today(self) -> int:
-        return int(self._clock()) // DAY_S
+        return int(self.clock()) // DAY_S
 
     def _current(self, account: str) -> DailySpend:
         """Returns an account's row, after starting a new day if one is due."""

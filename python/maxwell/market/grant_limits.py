@@ -39,6 +39,8 @@ class Allowance(msgspec.Struct):
     is_revoked: bool = False
     extended_uj: int = 0
     """The part of `energy_uj` that was added after the grant was issued."""
+    lead_s: int = 0
+    """How far a root grant's time is ahead of the node's date, because of a clock step."""
 
 
 class Allowances:
@@ -154,11 +156,24 @@ class Allowances:
         self[name].is_revoked = True
         self.changed.add(name)
 
+    def lead_s(self, root: str) -> int:
+        """Returns what to add to the node's date before comparing it with a grant's expiry."""
+        return self._by_name[root].lead_s if root in self._by_name else 0
+
+    def follow_step(self, step_s: int) -> None:
+        """Keeps each grant's time from going back, after the node's date has jumped."""
+        for name in self._by_root:
+            root = self._by_name[name]
+            if (lead_s := max(0, root.lead_s - step_s)) != root.lead_s:
+                root.lead_s = lead_s
+                self.changed.add(name)
+
     def invalid_reason(self, account: str, now_s: float) -> str:
         """Returns why a grant is unusable (revoked or expired), or an empty string."""
         ancestry = [self._by_name[name] for name in self.ancestry(account)]
         if any(one.is_revoked for one in ancestry):
             return "was revoked"
+        now_s += sum(one.lead_s for one in ancestry)
         if any(one.expires_s is not None and one.expires_s < now_s for one in ancestry):
             return "has expired"
         return ""

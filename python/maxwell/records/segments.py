@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +20,8 @@ from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from maxwell.records.node_clock import NodeClock
 
 SEAL_FILE: Final = "seal.cbor"
 DIGITS: Final = 6
@@ -179,7 +180,7 @@ def find_records(path: Path) -> Path | None:
 
 
 def prune_segments(
-    directory: Path, retention: RetentionPolicy, *, current: int, now_ns: int | None = None
+    directory: Path, retention: RetentionPolicy, *, current: int, clock: NodeClock
 ) -> int:
     """Deletes the oldest segments to enforce the retention policy; returns the number deleted.
 
@@ -187,9 +188,8 @@ def prune_segments(
         directory: the records directory.
         retention: the retention policy.
         current: the first segment still being written. It and later segments are never deleted.
-        now_ns: the current Unix time.
+        clock: the node's clock.
     """
-    now_ns = time.time_ns() if now_ns is None else now_ns
     with suppress(OSError):
         for name in os.listdir(directory):
             if name.endswith(_DELETED_SUFFIX):
@@ -200,7 +200,7 @@ def prune_segments(
     total = sum(size for _, size, _ in found)
     removed = 0
     for number, size, written_ns in found:
-        is_old = now_ns - written_ns > retention.age_ns
+        is_old = clock.age_s(written_ns / 1e9) > retention.age_ns / 1e9
         if number >= current or not (is_old or total > retention.total_bytes):
             break
         path = directory / segment_name(number)

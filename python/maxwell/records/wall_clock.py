@@ -33,6 +33,6 @@ class MonotonicWallClock:
         self._offset_ns = max(self._offset_ns, t_ns - self._monotonic())
 
     def now_ns(self) -> int:
-        monotonic_ns = self._monotonic()
-        self._offset_ns = max(self._offset_ns, self._wall() - monotonic_ns)
+        wall_ns, monotonic_ns = self._wall(), self._monotonic()
+        self._offset_ns = max(self._offset_ns, wall_ns - monotonic_ns)
         return monotonic_ns + self._offset_ns

@@ -20,11 +20,11 @@ from maxwell.market.fixed_point_math import gain_credits
 from maxwell.market.resolver_interface import ResolverState
 
 if TYPE_CHECKING:
-    from collections.abc import MutableMapping, Sequence
+    from collections.abc import Sequence
 
     from maxwell.config import RewardConfig
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
-    from maxwell.daemon.storage.process_status_views import ExitedProcess
+    from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -53,7 +53,7 @@ class ClusterRewardService:
         engine: AuctionEngine,
         persistent: PersistentState,
         usage: UsageTracker,
-        exited: MutableMapping[int, ExitedProcess],
+        exited: ExitHistory,
         catalog: ResourceCatalog,
     ) -> None:
         self._engine, self._persistent = engine, persistent
@@ -204,7 +204,7 @@ class ClusterRewardService:
                 results=exited.process.results + paid.results,
                 bits_q32=exited.process.bits_q32 + paid.bits_q32,
             )
-            self._exited[pid] = self._persistent.ended[pid] = replace(exited, process=process)
+            self._exited.update(replace(exited, process=process))
 
     def _notify_if_closed(self, entry: ProcessEntry) -> None:
         if entry.rewards_open and not self._engine.economy.accepts_reports(entry):

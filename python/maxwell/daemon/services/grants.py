@@ -106,16 +106,18 @@ class GrantManager:
             engine.economy.payers[name] = row.payer
         self._mint: GrantIssuer | None = None
         self._token_cache: OrderedDict[str, Token] = OrderedDict()
-        # Setting the clock back must not revive an expired grant.
-        self._latest_s = persistent.store.written_s
+        self._clock = persistent.clock
         self._checked_s = 0.0
         self._terminating: set[int] = set()
         """Processes that are in their termination grace period."""
 
     @property
     def _now_s(self) -> float:
-        self._latest_s = max(self._latest_s, time.time())
-        return self._latest_s
+        return self._clock.now_s()
+
+    def _time_of(self, grant: Grant) -> float:
+        """Returns the time against which a token's conditions are checked."""
+        return self._now_s + self._ledger.grants.lead_s(grant.accounts[0])
 
     def _own_mint(self) -> GrantIssuer:
         if self._mint is None:
@@ -137,7 +139,9 @@ class GrantManager:
             )
         payer = self._accounts.require(request.account)
         self._accounts.require_funds(payer, request.energy_uj)
-        expires_s = int(self._now_s) + request.lasts_s
+        # The grant gets its full duration, whether or not the date follows a recent clock step.
+        lead_s = max(0, self._clock.pending_step_s())
+        expires_s = int(self._now_s) + lead_s + request.lasts_s
         terms = Terms(
             energy_uj=request.energy_uj,
             cost_microusd=request.cost_microusd,
@@ -148,7 +152,7 @@ class GrantManager:
         token = mint.sign(request.holder, terms)
         grant = read_grant(token, mint.name)
         name = grant.accounts[0]
-        self._ledger.open_grant(name, payer, _allowance(grant, 0))
+        self._ledger.open_grant(name, payer, replace(_allowance(grant, 0), lead_s=lead_s))
         self._active[name] = self._rows[name] = GrantRow(payer, request.holder)
         self._engine.economy.payers[name] = payer
         self._log_event("granted", name, payer, request.energy_uj)
@@ -309,11 +313,11 @@ class GrantManager:
         grant = token.grant
         if grant.id in self._revoked_expiries:
             raise GrantError("grant was revoked", hint="ask the issuer for a new grant")
-        if grant.expires_s < self._now_s:
+        if grant.expires_s < self._time_of(grant):
             raise GrantError(
                 f"grant expired at {_date(grant.expires_s)}", hint="ask the issuer for a new grant"
             )
-        token.check_time(self._now_s)
+        token.check_time(self._time_of(grant))
         if grant.accounts[0] not in self._active:
             raise GrantError(
                 "grant not found on this node",
@@ -411,10 +415,10 @@ class GrantManager:
             GrantError: MX1620 if the grant does not allow a module or has since ended.
             ConfigError: MX1006 if a tenant's VMs would exceed their memory limit.
         """
-        self.authenticate(text)
+        now_s = self._time_of(self.authenticate(text))
         for process in processes:
             digest = None if process.command else admitted[process.name].digest
-            self._verified_token(text).check(now_s=self._now_s, module=digest)
+            self._verified_token(text).check(now_s=now_s, module=digest)
             if process.is_tenant:
                 check_tenant_memory(self._engine.config, process, self._processes())
 
@@ -520,6 +524,7 @@ class GrantManager:
         limits = [one.energy_uj for one in ancestry if one.energy_uj is not None]
         costs = [one.cost_microusd for one in ancestry if one.cost_microusd is not None]
         counts = self._count_processes() if counts is None else counts
+        lead_s = max(0, grants.lead_s(purse) - max(0, self._clock.pending_step_s()))
         return api.Grant(
             id=name.removeprefix(PREFIX),
             holder=row.holder,
@@ -528,7 +533,7 @@ class GrantManager:
             left_uj=self._ledger.balance(name),
             cost_microusd=min(costs, default=None),
             spent_microusd=ancestry[0].spent_microusd,
-            expires_at=_date(min(ends)),
+            expires_at=_date(min(ends) - lead_s),
             processes=counts[name],
         )
 

@@ -14,6 +14,7 @@ from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.engine.core.journal import Journal
 from maxwell.grants.job_names import unqualified_name
 from maxwell.records.call_list import call_of_event
+from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.messages import RpcRequest
     from maxwell.daemon.storage.audit_log import AuditLog
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.records.segments import RetentionPolicy
 
 _LOG: Final = logging.getLogger("maxwell")
 
@@ -53,8 +53,9 @@ class DaemonJournal(Journal):
         retention: RetentionPolicy | None = None,
     ) -> None:
         super().__init__(None, None, None, on_measure=on_measure)
-        self.logs = LogWriter(directory, retention)
-        self.calls = LogWriter(directory / CALLS_STREAM, retention, bytes_max=CALL_LOG_BYTES_MAX)
+        self.retention: Final = retention or RetentionPolicy()
+        self.logs = LogWriter(directory)
+        self.calls = LogWriter(directory / CALLS_STREAM, bytes_max=CALL_LOG_BYTES_MAX)
         self.receipts = self._audit_log = records
         self.vm_progress = ""
         self.on_progress = self._log_progress
@@ -107,12 +108,11 @@ class DaemonJournal(Journal):
             self.warn(t_ns, f"{process}: {why}")
 
     def end_output(self, t_ns: int, process: str) -> None:
-        """Makes an exited process's log subject to the retention policy."""
+        """Drops the in-memory state of an exited process's logs."""
         del t_ns
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None:
-            self.logs.end(entry.number)
-            self.calls.end(entry.number)
+            self.logs.forget(entry.number)
             self.calls.forget(entry.number)
 
     def warn(self, t_ns: int, text: str) -> None:

@@ -7,7 +7,6 @@ Most requests are handled immediately; submissions wait for compilation
 from __future__ import annotations
 
 import time
-from collections import OrderedDict
 from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
@@ -25,12 +24,13 @@ from maxwell.daemon.services.cluster_rewards import ClusterRewardService
 from maxwell.daemon.services.fleet_resources import FleetResources
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.job_limits import allow
-from maxwell.daemon.services.restarts import RestartTracker, has_failed
+from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
 from maxwell.daemon.services.vm_suspension import VmSuspender
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
+from maxwell.daemon.storage.exit_history import ExitHistory
 from maxwell.daemon.storage.process_status_views import (
     exited_process,
     explain_process,
@@ -65,13 +65,10 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.log_router import DaemonJournal
     from maxwell.daemon.services.metrics import MetricsCollector
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
-    from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
 
-EXITED_HISTORY_MAX: Final = 1_000
-"""Number of exited processes to retain."""
 SAMPLE_INTERVAL_S: Final = 1.0
 SAMPLED_PER_S_MAX: Final = 1_000
 """Every sample lists all jobs, so a node with more jobs than this sends samples less often."""
@@ -153,13 +150,8 @@ class RequestDispatcher:
         self._persistent = persistent
         self._metrics = metrics
         self._started_at = _now_text()
-        self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(persistent.ended.load())
-        latest = {exited.process.name: number for number, exited in self._exited.items()}
-        self._exited_by_name = {
-            name: number
-            for name, number in latest.items()
-            if not self._exited[number].is_superseded
-        }
+        self._exited = ExitHistory(persistent, (journal.logs, journal.calls), journal.retention)
+        engine.start_gate.is_enabled = True
         self._restarts = RestartTracker()
         engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
         self._exit_count = 0
@@ -197,8 +189,8 @@ class RequestDispatcher:
             checkpoints=state / CHECKPOINTS_DIR,
             logs=journal.logs,
             call_logs=journal.calls,
-            exited_names=self._exited_by_name,
-            release_name=self._release_name,
+            exited_names=self._exited,
+            release_name=self._exited.release_name,
             publish=self._publish_event,
             respond=self._respond,
         )
@@ -225,8 +217,8 @@ class RequestDispatcher:
         self._sponsors.restore([row.config for row in rows], previous_pids)
         resumed = {row.config.name for row in waiting.values()}
         lost = {
-            name: self._exited[number].process
-            for name, number in self._exited_by_name.items()
+            name: self._exited.recent[number].process
+            for name, number in self._exited.recent_names.items()
             if number in previous_pids or name not in resumed
         }
         self.batches.recover(resumed, lost)
@@ -291,6 +283,7 @@ class RequestDispatcher:
     def on_commit_failed(self, error: MaxwellError) -> None:
         """Blocks writes after a storage error, and fails requests that await a commit."""
         self.storage_error = error
+        self._engine.start_gate.is_blocked = True
         for number in self._awaiting_commit:
             self._channel.put(messages.RpcResponse(number, _uncommitted_error(error)), force=True)
         self._awaiting_commit.clear()
@@ -298,6 +291,7 @@ class RequestDispatcher:
     def on_committed(self) -> None:
         """Clears the storage error and the pending request IDs after a successful commit."""
         self.storage_error = None
+        self._engine.start_gate.on_commit()
         self._awaiting_commit.clear()
 
     def epoch(self) -> None:
@@ -340,6 +334,7 @@ class RequestDispatcher:
         self._is_shutting_down = True
         self._publish_and_reap()
         self._resources.close()
+        self._exited.close()
 
     # Request handling.
 
@@ -362,8 +357,8 @@ class RequestDispatcher:
             case messages.SyncBatches():
                 return self.batches.sync(operation)
             case messages.ListProcesses(all=include_exited, prefix=prefix):
-                history = self._exited.values() if include_exited else ()
-                exited = [one.process for one in history if one.process.name.startswith(prefix)]
+                active = self._engine.processes.by_name
+                exited = self._exited.statuses(prefix, active) if include_exited else []
                 batches = self.batches.statuses(include_finished=include_exited)
                 listed = batches + exited + self._active_statuses(prefix)
                 return messages.ProcessList(with_batch_totals(listed))
@@ -458,7 +453,7 @@ class RequestDispatcher:
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
             self.batches.check_is_process(name)
-            known = name in self._exited_by_name
+            known = name in self._exited
             raise NodeError(
                 f"process {name!r} has exited" if known else f"process {name!r} not found",
                 code="MX2002",
@@ -470,7 +465,7 @@ class RequestDispatcher:
         """Returns the hint for an unknown process name."""
         current = self._engine.processes.current
         active = [entry.name for entry in islice(reversed(current.values()), HINT_NAMES_MAX)]
-        exited = islice(reversed(self._exited_by_name), HINT_NAMES_MAX)
+        exited = islice(reversed(self._exited.recent_names), HINT_NAMES_MAX)
         if close := near_miss(name, [*active, *exited]):
             return f"did you mean {close!r}?"
         if 0 < len(current) <= HINT_NAMES_MAX:
@@ -484,11 +479,8 @@ class RequestDispatcher:
         if (batch := self._find_batch(name)) is not None:
             return batch
         self.batches.check_is_process(name)
-        number = self._exited_by_name.get(name)
-        if number is None:
-            self._require_active(name)
-        assert number is not None
-        return self._exited[number].process
+        exited = self._exited.find(name)
+        return process_status(self._require_active(name)) if exited is None else exited.process
 
     def _find_batch(self, name: str) -> api.Process | None:
         if (batch := self.batches.find(name)) is None:
@@ -503,7 +495,7 @@ class RequestDispatcher:
             why = "" if waiting is None else explain_process(self._engine.refresh(waiting))
             return f"{exit_status_text(batch)}\n{bill_text(batch)}\n{why}"
         entry = self._engine.processes.by_name.get(name)
-        exited = self._exited.get(self._exited_by_name.get(name, 0))
+        exited = self._exited.find(name)
         if bill and exited is not None:
             return format_bill(exited, self._engine.reading)
         if entry is None and exited is not None:
@@ -605,8 +597,7 @@ class RequestDispatcher:
             if self._vms.store(entry):  # To its clients, the VM has not exited.
                 self._engine.forget(entry)
                 continue
-            self._exited[entry.number] = self._persistent.ended[entry.number] = exited
-            self._exited_by_name[entry.name] = entry.number
+            self._exited.add(exited)
             self._publish_event("ended", entry, exited.process)
             self.batches.on_attempt_exit(entry.config, exited.process)
             if self._is_shutting_down:
@@ -618,17 +609,7 @@ class RequestDispatcher:
                 else:
                     self._sponsors.release(entry.config.rewards)
             self._engine.forget(entry)
-        while len(self._exited) > EXITED_HISTORY_MAX:
-            number, exited = self._exited.popitem(last=False)
-            del self._persistent.ended[number]
-            if self._exited_by_name.get(exited.process.name) == number:
-                del self._exited_by_name[exited.process.name]
-            self._journal.logs.forget(number)
-
-    def _release_name(self, name: str) -> None:
-        if (number := self._exited_by_name.pop(name, None)) is not None:
-            exited = replace(self._exited[number], is_superseded=True)
-            self._exited[number] = self._persistent.ended[number] = exited
+        self._exited.trim()
 
     def _publish_event(
         self, change: api.What, entry: ProcessEntry, status: api.Process | None = None
@@ -645,7 +626,7 @@ class RequestDispatcher:
         due_ns = self._engine.clock.elapsed_ns + delay_ns
         restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
         restarted.restarts = entry.restarts + 1
-        restarted.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))
+        restarted.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
         restarted.folder, restarted.prior = entry.folder, entry.usage
         self._restarts.record_attempt(restarted, delay_ns)
         self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
@@ -670,7 +651,7 @@ class RequestDispatcher:
         if has_run:
             entry.continuation = None
             entry.restarts += 1
-            entry.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))
+            entry.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     # Node status.

@@ -8,32 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, is_retryable_failure
+from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
 
 BACKOFF_RESET_NS: Final = 10_000_000_000
 """Run time after which the backoff resets."""
-
-
-def has_failed(entry: ProcessEntry) -> bool:
-    """Returns whether an exit counts against `retries`. A daemon shutdown does not."""
-    status = entry.exit_status
-    assert status is not None
-    return status.cause != "node_shutdown" and is_retryable_failure(
-        status.outcome, status.exit_code
-    )
-
-
-def _policy_restarts(entry: ProcessEntry) -> bool:
-    assert entry.exit_status is not None
-    return {
-        "never": False,
-        "lost": entry.exit_status.outcome == "lost",
-        "on-failure": has_failed(entry) and entry.attempts.failures < entry.config.retries,
-        "always": True,
-    }[entry.config.restart]
 
 
 class RestartTracker:
@@ -58,7 +39,7 @@ class RestartTracker:
         last_ns = self._backoffs_ns.pop(entry.number, 0)
         is_suppressed = self.is_suppressed(entry)
         self._suppressed.discard(entry.number)
-        if is_suppressed or not _policy_restarts(entry):
+        if is_suppressed or not entry.policy_restarts:
             return None
         began_ns = max(entry.registered_ns, entry.config.start_after_ns)
         if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:

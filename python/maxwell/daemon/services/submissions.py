@@ -144,7 +144,7 @@ class SubmissionManager:
         ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
         self._last_id = ids[-1][1].number if ids else 0
-        self._names = NameGenerator()
+        self._names = NameGenerator(exited_names)
         self._recovered: dict[int, ProcessRow] = {}
         self._previous_pids: Mapping[int, int] = {}
 

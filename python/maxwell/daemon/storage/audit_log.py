@@ -24,6 +24,7 @@ from maxwell.receipts.log_segment_signatures import BatchState
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.receipts.receipt import decode_receipt
 from maxwell.records.events import event_line
+from maxwell.records.node_clock import NodeClock
 from maxwell.records.outbox import Outbox
 from maxwell.records.segments import (
     LogChunk,
@@ -79,7 +80,7 @@ class AuditLog(Accounting):
         directory: the audit log directory; created on the first write.
         keep: the retention policy.
         signer: overrides the user's signing key, for tests.
-        dates: the wall clock.
+        clock: the node's clock.
         segment_bytes: size at which a segment is rotated.
         backlog_bytes: maximum backlog while segment files are unwritable.
         files: overrides the files in `directory`, for tests.
@@ -96,7 +97,7 @@ class AuditLog(Accounting):
         *,
         keep: RetentionPolicy | None = None,
         signer: Signer | None = None,
-        dates: MonotonicWallClock | None = None,
+        clock: NodeClock | None = None,
         segment_bytes: int = SEGMENT_BYTES,
         backlog_bytes: int = BACKLOG_BYTES_MAX,
         files: SegmentFiles | None = None,
@@ -109,7 +110,8 @@ class AuditLog(Accounting):
             self._pending_warnings += [] if warning is None else [warning]
         self._directory = directory
         self._retention = keep or RetentionPolicy()
-        self._dates = dates or MonotonicWallClock()
+        self._clock = clock or NodeClock()
+        self._dates = MonotonicWallClock(self._clock.now_ns, self._clock.steady_ns)
         self._segment_bytes = segment_bytes
         self._backlog_bytes = backlog_bytes
         self._positions = store.table("records", LogPosition)
@@ -311,7 +313,7 @@ class AuditLog(Accounting):
         self._next_batch()
         # Retain segments that the outbox still has to append to.
         first = next(iter(self._outbox.chunks.values())).segment
-        prune_segments(self._directory, self._retention, current=first, now_ns=self._dates.now_ns())
+        prune_segments(self._directory, self._retention, current=first, clock=self._clock)
 
     def _finish_segment(self) -> None:
         if self._key:

@@ -83,10 +83,15 @@ class RollbackFence:
         """The highest boot number that the node has used."""
         return self._progress.boot
 
-    def advance(self, boot_record: BootRecord) -> None:
+    @property
+    def written_s(self) -> int:
+        """The Unix time of the latest commit; 0 for a new database."""
+        return self._progress.written_s
+
+    def advance(self, boot_record: BootRecord, now_s: float) -> None:
         """Advances the version stored in the database. Call before each transaction."""
-        now_s = max(self._progress.written_s, int(time.time()))
-        progress = DatabaseVersion(boot_record.boot, now_s, boot_record.last_pid)
+        written_s = max(self._progress.written_s, int(now_s))
+        progress = DatabaseVersion(boot_record.boot, written_s, boot_record.last_pid)
         if progress != self._progress:
             self._progress = self._rows[_ROW] = progress
 

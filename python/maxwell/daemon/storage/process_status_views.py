@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -36,6 +37,8 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     """Whether a grant's job has taken over its name."""
     earlier: ProcessRecord | None = None
     """The usage of a VM before the daemon restarted, which `record` excludes."""
+    exited_ns: int = 0
+    """The node's steady time at the exit; 0 until `ExitHistory` has seen the record."""
 
     @property
     def total(self) -> ProcessRecord:
@@ -55,7 +58,7 @@ def process_status(entry: ProcessEntry) -> Process:
         account=config.account,
         state=view.state,
         kind="command" if config.command else "module",
-        what=" ".join(argv),
+        what=shlex.join(argv),
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.exit_status is None else 0,

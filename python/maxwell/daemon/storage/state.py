@@ -18,7 +18,8 @@ import msgspec
 from maxwell.api.models import Process
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
-from maxwell.daemon.storage.process_status_views import ExitedProcess
+from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
+from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.engine.core.vm_status import Continuation
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
@@ -140,6 +141,7 @@ class PersistentState:
     """Writes ledger and process changes to the state database.
 
     Attributes:
+        clock: the time for all expiry and retention.
         boot_table: holds the current boot record.
         accounts: accounts by name.
         sponsors: the rewards of each submission-created sponsor, by sponsor name.
@@ -150,6 +152,8 @@ class PersistentState:
     def __init__(self, store: Store, fence: RollbackFence) -> None:
         self.store: Final = store
         self.fence: Final = fence
+        self._stored_clock = StoredClock(store, min(store.written_s, fence.written_s))
+        self.clock: Final = self._stored_clock.clock
         self.boot_table: Final = store.table("life", BootRecord)
         self.balances: Final = store.table("balances", int)
         self.allowances: Final = store.table("allowances", Allowance)
@@ -175,8 +179,9 @@ class PersistentState:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""
         self._boot, self._ledger = boot_record, ledger
         ledger.daily_limits.restore(self.daily_spend.load())
+        ledger.daily_limits.clock = self.clock.now_s
         self.boot_table[SINGLETON_KEY] = boot_record
-        self.fence.advance(boot_record)
+        self.fence.advance(boot_record, self.clock.now_s())
         self._stage_ledger()
         self.store.commit()
 
@@ -222,7 +227,7 @@ class PersistentState:
         self._needs_retry = True
         self._stage_changes()
         if self.store.is_changed:
-            self.fence.advance(self._boot)
+            self.fence.advance(self._boot, self.clock.now_s())
         self.store.commit()
         self._needs_retry, self._written_s = False, now_s
 
@@ -239,11 +244,19 @@ class PersistentState:
                 del self.balances[balance_name(key)]
             else:
                 self.balances[balance_name(key)] = balance
+        if step_s := self._stored_clock.stage():
+            self._ledger.grants.follow_step(step_s)
+            self._ledger.daily_limits.follow_step(step_s)
         self._stage_allowances()
 
     def _stage_changes(self) -> None:
         """Stages all pending changes for the next commit."""
         self._stage_ledger()
+        for entry in self._process_table.unreaped:
+            # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
+            if entry.is_final_exit:
+                self.ended[entry.number] = exited_process(entry)
+                self.delete_process(entry)
         if self._process_table.last_pid != self._boot.last_pid:
             self._boot = msgspec.structs.replace(self._boot, last_pid=self._process_table.last_pid)
             self.boot_table[SINGLETON_KEY] = self._boot

@@ -24,7 +24,7 @@ from maxwell.api.daily_usage import (
 from maxwell.grants.token import grant_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Iterable, Mapping
     from datetime import date
 
     from maxwell.config import ProcessConfig
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import GrantRow
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.model_bill import ModelBill
+    from maxwell.records.node_clock import NodeClock
     from maxwell.records.run_metrics import ProcessRecord
 
 RETENTION_DAYS: Final = 400
@@ -55,7 +56,7 @@ class UsageTracker:
     Args:
         store: the state database.
         retention_days: days to retain, including today.
-        now_s: returns Unix time in seconds.
+        clock: the node's clock.
 
     Attributes:
         since_start: usage per account since startup, for metrics. Accounts that were idle yesterday
@@ -68,11 +69,11 @@ class UsageTracker:
         store: Store,
         *,
         retention_days: int = RETENTION_DAYS,
-        now_s: Callable[[], float] = time.time,
+        clock: NodeClock,
     ) -> None:
         assert retention_days > 0
         self._retention_days = retention_days
-        self._now_s = now_s
+        self._clock = clock
         self._days = store.table(TABLE, UsageRow)
         self.grants: Mapping[str, GrantRow] = {}
         self._open = store.table(_OPEN_TABLE, Used)
@@ -195,7 +196,7 @@ class UsageTracker:
 
     def _roll_over_day(self) -> None:
         """Rolls over to a new day if the date has changed, and deletes expired rows."""
-        today = datetime.fromtimestamp(self._now_s(), UTC).date()
+        today = datetime.fromtimestamp(self._clock.now_s(), UTC).date()
         if self._today is not None and timedelta(0) <= self._today - today <= timedelta(1):
             return  # A small backward clock step must not reopen yesterday.
         for account in self.since_start.keys() - self._rows.keys() - self._active_usage.keys():
@@ -208,8 +209,11 @@ class UsageTracker:
         oldest = (today - timedelta(days=self._retention_days - 1)).isoformat()
         count = sum(map(len, self._accounts.values()))
         for day in sorted(self._accounts):
-            if day >= oldest and count <= ROWS_MAX:
-                break
+            # The date alone would erase history after a clock step.
+            end = datetime.fromisoformat(day).replace(tzinfo=UTC) + timedelta(days=1)
+            age = timedelta(seconds=self._clock.age_s(end.timestamp()))
+            if (day >= oldest or age.days < self._retention_days - 1) and count <= ROWS_MAX:
+                continue
             count -= len(self._accounts[day])
             for account in self._accounts.pop(day):
                 del self._days[usage_key(day, account)]

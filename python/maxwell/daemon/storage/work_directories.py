@@ -16,11 +16,11 @@ import stat
 import tarfile
 import tempfile
 import threading
-import time
 from contextlib import suppress
 from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
+from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, UploadError
 from maxwell.errors import NodeError
 from maxwell.util.archive.directory_tarball import write_archive
@@ -145,11 +145,12 @@ class WorkDirectories:
 
     def sweep(self, in_use: Collection[str]) -> None:
         """Deletes expired directories, and restarts the retention period of those in use."""
+        clock = read_clock(self._root.parent)
         for path in self._root.glob("*-*"):
             with suppress(OSError):
                 if path.name in in_use:
                     os.utime(path)
-                elif path.stat().st_mtime < time.time() - RETENTION_S:
+                elif clock.age_s(path.stat().st_mtime) > RETENTION_S:
                     remove_tree(path)
 
     def _check_quota(self, owner: str, size: int) -> None:

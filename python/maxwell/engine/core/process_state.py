@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.engine.core.driver import capabilities_of
-from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory, is_retryable_failure
 from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
@@ -253,6 +253,32 @@ class ProcessEntry:
         if not self.shortage:
             return None if self.calls is None else self.calls.hold.notice
         return f"waiting for another job to exit, because of {self.shortage}"
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the exit counts against `retries`. A daemon shutdown does not."""
+        status = self.exit_status
+        assert status is not None
+        return status.cause != "node_shutdown" and is_retryable_failure(
+            status.outcome, status.exit_code
+        )
+
+    @property
+    def policy_restarts(self) -> bool:
+        """Whether the restart policy asks for another attempt after the exit."""
+        assert self.exit_status is not None
+        return {
+            "never": False,
+            "lost": self.exit_status.outcome == "lost",
+            "on-failure": self.has_failed and self.attempts.failures < self.config.retries,
+            "always": True,
+        }[self.config.restart]
+
+    @property
+    def is_final_exit(self) -> bool:
+        """Whether neither the restart policy nor the next boot continues the exited job."""
+        assert self.exit_status is not None
+        return self.exit_status.cause != "node_shutdown" and not self.policy_restarts
 
     @property
     def held_credits(self) -> int:

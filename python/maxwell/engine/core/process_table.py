@@ -183,6 +183,11 @@ class ProcessTable:
         taken, self._started = self._started, []
         return taken
 
+    @property
+    def unreaped(self) -> tuple[ProcessEntry, ...]:
+        """The processes that `drain_exited` would return."""
+        return tuple(self._exited)
+
     def drain_exited(self) -> list[ProcessEntry]:
         """Returns the processes that exited since the last call."""
         taken, self._exited = self._exited, []

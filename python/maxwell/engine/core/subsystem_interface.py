@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.scheduler_interface import Scheduler
+    from maxwell.engine.core.start_gate import StartGate
     from maxwell.engine.core.worker_protocol import CellEvent, Message
 
 
@@ -90,6 +91,11 @@ class EngineContext(Protocol):
     @property
     def stopping(self) -> ExitStatus | None:
         """The status that the shutdown gives to processes, or None while the node is running."""
+        ...
+
+    @property
+    def start_gate(self) -> StartGate:
+        """Delays workloads until their starts are committed."""
         ...
 
     @property

@@ -333,8 +333,7 @@ class ProcessDriver(CommandDriver):
                 entry.supervisor_pid = parent_pid(main)
                 self._create_record(tree)
                 entry.metered_by = metered_by
-                entry.launched_ns = self._engine.clock.elapsed_ns
-                tree.supervisor.allow(NO_CEILING_NS, 0)
+                self._engine.start_gate.when_committed(entry.pid, partial(self._run, tree))
             case ("started",):
                 assert tree.settings is not None
                 self._close_input_pipe(entry)
@@ -356,6 +355,12 @@ class ProcessDriver(CommandDriver):
                 self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
             case _:
                 pass
+
+    def _run(self, tree: CommandTree) -> None:
+        """Lets a supervisor run its command, unless the command was stopped while it waited."""
+        if self._trees.get(tree.entry.pid) is tree and not tree.monitor.is_done:
+            tree.entry.launched_ns = self._engine.clock.elapsed_ns
+            tree.supervisor.allow(NO_CEILING_NS, 0)
 
     def _create_record(self, tree: CommandTree) -> None:
         if not self._record_prefix or (supervisor_pid := tree.entry.supervisor_pid) is None:
