@@ -16,7 +16,7 @@ from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.member import Member
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.errors import InsufficientEnergy
 
 
@@ -35,18 +35,20 @@ class FakeEngine:
 
     async def request(self, message: object, _: type[object]) -> Any:
         match message:
-            case messages.MakeGrant(account="empty"):
+            case batch_messages.Reserve(account="empty"):
                 raise InsufficientEnergy("insufficient funds")
-            case messages.MakeGrant():
+            case batch_messages.Reserve(credits=credits):
                 self._grant_count += 1
-                grant = SimpleNamespace(id=f"grant-{self._grant_count}")
-                self.open_grants.add(grant.id)
-                return SimpleNamespace(made=SimpleNamespace(grant=grant))
-            case messages.ExtendGrant(grant):
-                return SimpleNamespace(grants=[grant] if grant in self.open_grants else [])
-            case messages.Settle(grant, credits) if grant in self.open_grants:
-                self.open_grants.remove(grant)
-                self.charged += credits
+                self.open_grants.add(grant := f"grant-{self._grant_count}")
+                return batch_messages.Shares({grant: credits})
+            case batch_messages.ExtendGrant(grant):
+                return batch_messages.Shares(dict.fromkeys({grant} & self.open_grants, 0))
+            case batch_messages.ListShares():
+                return batch_messages.Shares(dict.fromkeys(self.open_grants, 0))
+            case batch_messages.Settle(bills):
+                for bill in bills:
+                    self.charged += bill.credits if bill.grant in self.open_grants else 0
+                    self.open_grants.discard(bill.grant)
         return None
 
 

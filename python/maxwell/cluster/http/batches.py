@@ -21,7 +21,7 @@ from maxwell.cluster.core.job_status import process_of, with_cost
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.config.batches import INDEX_VARIABLE, member_name, split_member_name
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.errors import InsufficientEnergy, MaxwellError
 from maxwell.records.exit_causes import Cancellation
 from maxwell.units import format_energy
@@ -59,9 +59,9 @@ class BatchSubmitter:
         self._registration = registration
         self._locator = locator
         self._killer = killer
-        self._tasks: dict[str, asyncio.Task[messages.BatchJobExit]] = {}
+        self._tasks: dict[str, asyncio.Task[batch_messages.BatchJobExit]] = {}
         """The task that follows each active job, by job ID."""
-        self._batches: dict[int, messages.ClusterBatch] = {}
+        self._batches: dict[int, batch_messages.ClusterBatch] = {}
         self._wakeup = asyncio.Event()
         self._funds_lock = asyncio.Lock()
 
@@ -91,8 +91,8 @@ class BatchSubmitter:
 
     async def _sync(self) -> None:
         exits = {id_: task.result() for id_, task in self._tasks.items() if task.done()}
-        request = messages.SyncBatches(list(exits.values()))
-        batches = (await self._engine.request(request, messages.ClusterBatches)).batches
+        request = batch_messages.SyncBatches(list(exits.values()))
+        batches = (await self._engine.request(request, batch_messages.ClusterBatches)).batches
         for id_ in exits:
             del self._tasks[id_]
         self._batches = {batch.number: batch for batch in batches}
@@ -108,9 +108,9 @@ class BatchSubmitter:
             self._member.wake()
 
     async def _run_job(
-        self, batch: messages.ClusterBatch, template: JobRow, index: int
-    ) -> messages.BatchJobExit:
-        result = messages.BatchJobExit(batch.name, batch.number, index)
+        self, batch: batch_messages.ClusterBatch, template: JobRow, index: int
+    ) -> batch_messages.BatchJobExit:
+        result = batch_messages.BatchJobExit(batch.name, batch.number, index)
         row = _job_row(batch.name, template, index)
         while True:
             await self._member.wait_until(lambda: self._member.is_connected)

@@ -16,7 +16,6 @@ from maxwell.cluster.jobs.file_transfer import (
     ReplicationRequest,
     read_blocks,
 )
-from maxwell.cluster.jobs.remote_billing import Bill
 from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.jobs.vms.images import local_image
@@ -24,7 +23,7 @@ from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, 
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.messages import ExtendGrant
+from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant
 from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import batch_messages, messages
+from maxwell.daemon.rpc.batch_messages import Bill, Reserve, Settle, Shares
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
@@ -29,18 +30,6 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 POLL_INTERVAL_S: Final = 1.0
-RESERVATION_TTL_S: Final = 366 * 86_400
-"""A reservation that is never billed is refunded after this time."""
-HOLDER: Final = "cluster"
-
-
-class Bill(msgspec.Struct, frozen=True):
-    """A charge that the executing node sends to a job's home node."""
-
-    grant: str
-    credits: int
-    used: Used | None = None
-    """The attempt's usage. Only the first part of a bill carries it."""
 
 
 class RemoteBilling:
@@ -93,17 +82,16 @@ class RemoteBilling:
         Raises:
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
-        requested = messages.MakeGrant(credits, HOLDER, account, RESERVATION_TTL_S)
-        return (await self._engine.request(requested, messages.GrantMade)).made.grant.id
+        (share,) = (await self._engine.request(Reserve(account, credits), Shares)).credits
+        return share
 
-    async def extend(self, request: messages.ExtendGrant) -> int:
+    async def extend(self, request: batch_messages.ExtendGrant) -> int:
         """Extends a reservation, and returns its total credits, or 0 if it has ended."""
-        listing = await self._engine.request(request, messages.GrantList)
-        return sum(grant.energy_uj for grant in listing.grants)
+        return sum((await self._engine.request(request, Shares)).credits.values())
 
     async def release(self, grant: str) -> None:
         """Refunds an unused reservation."""
-        await self._engine.request(messages.Settle(grant, 0), messages.GrantList)
+        await self.pay(Bill(grant, 0))
 
     def release_when(self, grant: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
         """Refunds a reservation once no peer can spend it, unless a bill has settled it by then.
@@ -116,7 +104,7 @@ class RemoteBilling:
     async def pay(self, bill: Bill) -> None:
         """Pays a peer's bill. Idempotent."""
         await self._engine.request(
-            messages.Settle(bill.grant, bill.credits, bill.used), messages.GrantList
+            Settle([bill]), Shares
         )
 
     async def bill(self, row: JobRow, pid: int) -> None:
@@ -222,8 +210,8 @@ class RemoteBilling:
 
     async def _is_open(self, grant: str) -> bool:
         """Returns whether a reservation is unsettled. Rows can be older than the latest bill."""
-        request = messages.ExtendGrant(grant, 0, 0)
-        return bool((await self._engine.request(request, messages.GrantList)).grants)
+        request = batch_messages.ExtendGrant(grant, 0, 0)
+        return bool((await self._engine.request(request, Shares)).credits)
 
     def _needs_reservation(self, row: JobRow) -> bool:
         """Returns whether a job may soon need credits on another node."""

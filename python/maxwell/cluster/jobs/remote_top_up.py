@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.energy.model import CORE_POWER_MW_DEFAULT
 from maxwell.errors import MaxwellError
 from maxwell.units import PPM
@@ -49,7 +49,7 @@ class RemoteTopUps:
 
         Returns the part that is reserved.
         """
-        request = messages.ExtendGrant(row.lives[-1].grant, credits, credits)
+        request = batch_messages.ExtendGrant(row.lives[-1].grant, credits, credits)
         with suppress(MaxwellError):  # The rest of the balance stays in the account.
             return min(credits, max(row.funds, await self._request(row, request)))
         return row.funds
@@ -105,10 +105,10 @@ class RemoteTopUps:
             required, preferred = min(required, energy_max_uj), min(preferred, energy_max_uj)
         if reserved >= (required + preferred) // 2:
             return reserved
-        request = messages.ExtendGrant(attempt.grant, required, preferred)
+        request = batch_messages.ExtendGrant(attempt.grant, required, preferred)
         return max(reserved, await self._request(row, request))
 
-    async def _request(self, row: JobRow, request: messages.ExtendGrant) -> int:
+    async def _request(self, row: JobRow, request: batch_messages.ExtendGrant) -> int:
         response = await self._member.relay.request(
             row.home, "POST", EXTEND_PATH, msgspec.json.encode(request), timeout_s=TIMEOUT_S
         )

@@ -20,6 +20,7 @@ from maxwell.config.schema import (
     RewardConfig,
     SponsorConfig,
 )
+from maxwell.daemon.rpc.batch_messages import ClusterBatches, ReservationOperation, Shares, SyncBatches
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_causes import Cancellation, Cause
@@ -102,28 +103,6 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
 
     The engine owns the directory once it has accepted the submission.
     """
-
-
-class BatchJobExit(msgspec.Struct, frozen=True):
-    """The result of one batch job that was scheduled through the cluster."""
-
-    batch: str
-    number: int
-    """The batch's process number, which distinguishes batches that reuse a name."""
-    index: int
-    status: Process | None = None
-    """None if the job could not be submitted."""
-    cancellation: Cancellation | None = None
-    """Cancels the queued jobs, if they cannot run either."""
-
-
-class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
-    """Reports which cluster-scheduled batch jobs exited, and requests those that are active.
-
-    The request is idempotent.
-    """
-
-    exits: list[BatchJobExit]
 
 
 class Kill(msgspec.Struct, frozen=True, tag="end"):
@@ -253,15 +232,6 @@ class Revoke(msgspec.Struct, frozen=True, tag="revoke"):
     grant: str
 
 
-class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
-    """Reserves more credits for a job that runs on another node, up to the payer's balance."""
-
-    grant: str
-    required_credits: int
-    preferred_credits: int
-    """A higher total, which may take only a tenth of the payer's spare credits."""
-
-
 class SetReserved(msgspec.Struct, frozen=True, tag="set_reserved"):
     """Raises a process's `reserved_uj`, the energy that its home node has reserved for it.
 
@@ -270,15 +240,6 @@ class SetReserved(msgspec.Struct, frozen=True, tag="set_reserved"):
 
     name: str
     credits: int
-
-
-class Settle(msgspec.Struct, frozen=True, tag="settle"):
-    """Closes a grant whose job ran on another node and charges the cost to its payer."""
-
-    grant: str
-    credits: int
-    used: Used | None = None
-    """The job's usage on that node, for the daily report."""
 
 
 class GetUsage(msgspec.Struct, frozen=True, tag="get_usage"):
@@ -328,9 +289,8 @@ Operation: TypeAlias = (
     | MakeGrant
     | ListGrants
     | Revoke
-    | ExtendGrant
     | SetReserved
-    | Settle
+    | ReservationOperation
     | GetUsage
     | RewardOperation
     | GetSupply
@@ -380,22 +340,6 @@ class VmSuspended(msgspec.Struct, frozen=True, tag="vm_suspended"):
     size_bytes: int
 
 
-class ClusterBatch(msgspec.Struct, frozen=True):
-    """A batch whose jobs may run on any node, with the indexes of its active jobs."""
-
-    name: str
-    number: int
-    template: str
-    active: list[int]
-    cancellation: Cancellation | None
-
-
-class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
-    """The response to `SyncBatches`."""
-
-    batches: list[ClusterBatch]
-
-
 class Text(msgspec.Struct, frozen=True, tag="text"):
     """The response to `Explain`: human-readable text."""
 
@@ -415,10 +359,7 @@ class GrantMade(msgspec.Struct, frozen=True, tag="granted"):
 
 
 class GrantList(msgspec.Struct, frozen=True, tag="grants"):
-    """The response to requests that list, revoke or settle grants.
-
-    The list is empty if the grant to settle was already settled.
-    """
+    """The response to requests that list or revoke grants."""
 
     grants: list[Grant]
 
@@ -448,6 +389,7 @@ Result: TypeAlias = (
     | SubmitResult
     | VmSuspended
     | ClusterBatches
+    | Shares
     | Text
     | AccountList
     | GrantMade

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
@@ -52,6 +52,11 @@ class _Batch:
     @property
     def config(self) -> ProcessConfig:
         return self.template.config
+
+    @property
+    def home(self) -> str:
+        """The node from which the batch was adopted, or an empty string."""
+        return self.config.account.partition("@")[2]
 
     @property
     def has_queued(self) -> bool:
@@ -121,8 +126,8 @@ class BatchManager:
 
     @property
     def templates(self) -> list[BatchTemplate]:
-        """The templates of the unfinished batches."""
-        return [batch.template for batch in self._batches.values()]
+        """The templates of the unfinished batches that were submitted to this node."""
+        return [batch.template for batch in self._batches.values() if not batch.home]
 
     @property
     def artifacts(self) -> Iterator[Path]:
@@ -187,9 +192,11 @@ class BatchManager:
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
         )
-        batch = _Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted)
-        self._batches[config.name] = batch
-        self._persistent.batches[batch.number] = template
+        self._insert(_Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted))
+
+    def _insert(self, batch: _Batch) -> None:
+        self._batches[batch.config.name] = batch
+        self._persistent.batches[batch.number] = batch.template
         self._save(batch)
         self._publish("submitted", batch.status)
 
@@ -234,20 +241,64 @@ class BatchManager:
 
     def _save(self, batch: _Batch) -> None:
         """Stages a batch's cursor, or its final status if no jobs remain."""
-        persistent, name = self._persistent, batch.config.name
         if batch.has_queued or batch.cursor.active:
-            persistent.batch_cursors[batch.number] = batch.cursor
-            return
-        del self._batches[name]
-        del persistent.batches[batch.number], persistent.batch_cursors[batch.number]
-        status = self.finished[name] = persistent.batch_results[batch.number] = batch.status
+            self._persistent.batch_cursors[batch.number] = batch.cursor
+        else:
+            self._finish(batch, batch.status)
+
+    def _finish(self, batch: _Batch, status: api.Process) -> None:
+        self._remove(batch)
+        if not batch.home:
+            self._sponsors.release(batch.config.rewards)
+        self._retain(status)
+
+    def _remove(self, batch: _Batch) -> None:
+        del self._batches[batch.config.name]
+        del self._persistent.batches[batch.number], self._persistent.batch_cursors[batch.number]
+
+    def _retain(self, status: api.Process) -> None:
+        self.finished[status.name] = self._persistent.batch_results[status.pid] = status
         if len(self.finished) > BATCHES_MAX:
             self.forget(next(iter(self.finished)))
-        self._sponsors.release(batch.config.rewards)
         self._publish("ended", status)
 
     def _publish(self, change: api.What, status: api.Process) -> None:
         self._send(messages.ProcessChanged(api.Change(change=change, process=status)))
+
+    # Takeover.
+
+    def adopt(self, template: BatchTemplate, cursor: BatchCursor) -> None:
+        """Continues a cluster batch from another node's state, replacing the local copy."""
+        name = template.config.name
+        self.forget(name)
+        batch = self._batches.get(name)
+        if batch is not None and batch.template.submitted_s == template.submitted_s:
+            batch.cursor = cursor  # Clients that wait for the batch follow its number.
+            self._save(batch)
+        elif batch is not None:
+            # Another batch took the name while the home node was down.
+            home = template.config.account.partition("@")[2] or "home"
+            config = replace(template.config, name=f"{name}@{home}")
+            self.adopt(replace(template, config=config), cursor)
+        else:
+            self._insert(_Batch(self._engine.processes.new_pid(), template, cursor))
+
+    def adopt_result(self, status: api.Process) -> None:
+        """Records that a batch has finished on another node, and ends the local copy."""
+        batch = self._batches.get(status.name)
+        if batch is None:
+            self.forget(status.name)
+            self._retain(replace(status, pid=self._engine.processes.new_pid()))
+        elif (batch.config.account, batch.status.submitted_at) == (status.account, status.submitted_at):
+            self._finish(batch, replace(status, pid=batch.number))
+
+    def drop(self, name: str) -> None:
+        """Forgets a batch that another node now holds. Its jobs keep running."""
+        self.forget(name)
+        if (batch := self._batches.get(name)) is not None:
+            self._remove(batch)
+            status = replace(batch.status, state="dead", outcome="lost", cause="node_lost")
+            self._publish("ended", replace(status, reason="another node has taken it over"))
 
     # Starting jobs.
 
@@ -344,7 +395,7 @@ class BatchManager:
                     batch.cursor.finish(index, lost.get(name))
             self._save(batch)
 
-    def sync(self, request: messages.SyncBatches) -> messages.ClusterBatches:
+    def sync(self, request: batch_messages.SyncBatches) -> batch_messages.ClusterBatches:
         """Records the exits of cluster jobs, refills their slots and returns the active jobs."""
         for job in request.exits:
             batch = self._batches.get(job.batch)
@@ -358,9 +409,9 @@ class BatchManager:
         for batch in list(self._batches.values()):
             while batch.template.cluster_job and self._is_due(batch):
                 self._take_index(batch)
-        return messages.ClusterBatches(
+        return batch_messages.ClusterBatches(
             [
-                messages.ClusterBatch(
+                batch_messages.ClusterBatch(
                     name,
                     b.number,
                     b.template.cluster_job,

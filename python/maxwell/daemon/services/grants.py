@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
-from maxwell.api.daily_usage import Used
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -55,6 +54,10 @@ if TYPE_CHECKING:
 GRANTS_MAX: Final = 10_000
 SUB_GRANTS_MAX: Final = 10_000
 """Maximum number of narrowed tokens (sub-grants) that are tracked for one grant."""
+REVOKED_KEPT: Final = 1_000
+"""Revocations that a restart keeps. The tokens of the others are refused as not found."""
+_NEVER_S: Final = 253_402_214_400
+"""The expiry that is reported for a reservation: 9999-12-31."""
 ID_LENGTH_MAX: Final = 64
 """Maximum length of a grant ID; longer strings are parsed as tokens."""
 TOKEN_CACHE_SIZE: Final = 1_000
@@ -75,7 +78,7 @@ class GrantManager:
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
         kill: terminates a process and prevents its restart.
-        usage: records the usage of jobs that ran on other nodes.
+        usage: reports usage by holder.
     """
 
     def __init__(
@@ -89,7 +92,6 @@ class GrantManager:
         kill: Callable[[ProcessEntry, ExitStatus], None],
         usage: UsageTracker,
     ) -> None:
-        self._usage = usage
         self._engine = engine
         self._accounts = accounts
         self._state = state
@@ -100,6 +102,8 @@ class GrantManager:
         self._revoked = persistent.revoked
         self._active: dict[str, GrantRow] = self._rows.load()
         usage.grants = self._active
+        # aac8372 also recorded every settled reservation here, with an expiry of a year.
+        self._revoked.keep_smallest(REVOKED_KEPT)
         self._revoked_expiries: dict[str, int] = self._revoked.load()
         """Original expiry time of each revoked grant, by ID."""
         for name, row in self._active.items():
@@ -152,10 +156,8 @@ class GrantManager:
         token = mint.sign(request.holder, terms)
         grant = read_grant(token, mint.name)
         name = grant.accounts[0]
-        self._ledger.open_grant(name, payer, replace(_allowance(grant, 0), lead_s=lead_s))
-        self._active[name] = self._rows[name] = GrantRow(payer, request.holder)
-        self._engine.economy.payers[name] = payer
-        self._log_event("granted", name, payer, request.energy_uj)
+        allowance = replace(_allowance(grant, 0), lead_s=lead_s)
+        self.open(name, GrantRow(payer, request.holder), allowance)
         return api.MadeGrant(token=token, grant=self._record(name))
 
     def records(self) -> list[api.Grant]:
@@ -191,49 +193,33 @@ class GrantManager:
                 )
         record = self._record(name)
         self._ledger.grants.revoke(name)
-        if name in self._active:
+        if name in self._active and not self._active[name].is_reservation:
             expires_s = self._ledger.grants[name].expires_s or 0
             self._revoked_expiries[record.id] = self._revoked[record.id] = expires_s
         self._expire()
         return record
 
-    def extend(self, request: messages.ExtendGrant) -> list[api.Grant]:
-        """Reserves more credits in the grant that pays for a job on another node.
+    # Operations for `ReservationManager`.
 
-        Returns a list with the grant's status, or an empty list if the grant has ended.
-        """
-        name = f"{PREFIX}{request.grant}"
-        row = self._active.get(name)
-        if row is None or request.grant in self._revoked_expiries:
-            return []
-        reserved, required = self._ledger.balance(name), request.required_credits
-        available = reserved + self._ledger.balance(row.payer)
-        spare = max(0, available - required)
-        total = min(available, request.preferred_credits, required + spare // 10)
-        if total > reserved:
-            self._ledger.extend_grant(name, row.payer, total - reserved)
-        return [self._record(name)]
+    @property
+    def rows(self) -> Mapping[str, GrantRow]:
+        """The active grants and reservations, by account name."""
+        return self._active
 
-    def settle(self, grant_id: str, credits: int, used: Used | None = None) -> list[api.Grant]:
-        """Closes the grant with ID `grant_id` and charges its payer for a job run remotely.
+    def open(self, name: str, row: GrantRow, allowance: Allowance) -> None:
+        """Moves the allowance's energy from the payer to a new grant."""
+        self._ledger.open_grant(name, row.payer, allowance)
+        self.update(name, row)
+        self._engine.economy.payers[name] = row.payer
+        self._log_event("granted", name, row.payer, allowance.energy_uj or 0)
 
-        Returns the grant's previous status. If it has already ended, charges nothing and returns an
-        empty list.
-        """
-        name = f"{PREFIX}{grant_id}"
-        row = self._active.get(name)
-        if row is None or grant_id in self._revoked_expiries:
-            return []
-        record = self._record(name)
-        self._revoked_expiries[grant_id] = self._revoked[grant_id] = (
-            self._ledger.grants[name].expires_s or 0
-        )
-        self._ledger.grants.revoke(name)
-        self._close(name, row)
-        charged = min(credits, self._ledger.balance(row.payer))
-        self._ledger.expire(row.payer, charged)
-        self._usage.record_bill(row.payer, replace(used or Used(), paid_credits=charged))
-        return [record]
+    def update(self, name: str, row: GrantRow) -> None:
+        """Stores a grant's row."""
+        self._active[name] = self._rows[name] = row
+
+    def close(self, name: str) -> None:
+        """Refunds and deletes a grant that no process uses."""
+        self._close(name, self._active[name])
 
     # Operations for grant holders.
 
@@ -533,7 +519,7 @@ class GrantManager:
             left_uj=self._ledger.balance(name),
             cost_microusd=min(costs, default=None),
             spent_microusd=ancestry[0].spent_microusd,
-            expires_at=_date(min(ends) - lead_s),
+            expires_at=_date(min(ends) - lead_s if ends else _NEVER_S),
             processes=counts[name],
         )
 

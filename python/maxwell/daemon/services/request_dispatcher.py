@@ -17,13 +17,14 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.daily_usage import Used
-from maxwell.daemon.rpc import messages, reward_messages
+from maxwell.daemon.rpc import batch_messages, messages, reward_messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.cluster_rewards import ClusterRewardService
 from maxwell.daemon.services.fleet_resources import FleetResources
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.job_limits import allow
+from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
@@ -91,6 +92,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ListGrants,
         messages.GetSupply,
         messages.GetUsage,
+        batch_messages.ListShares,
         reward_messages.ListRewards,
         reward_messages.SetRewardOwner,
         messages.Lease,
@@ -112,8 +114,9 @@ _BALANCE_REQUESTS: Final = (
     messages.GetSupply,
     messages.GetMetrics,
     messages.MakeGrant,
-    messages.ExtendGrant,
-    messages.Settle,
+    batch_messages.Reserve,
+    batch_messages.ExtendGrant,
+    batch_messages.Settle,
 )
 """Request types that read or spend account balances, or change income shares.
 
@@ -169,6 +172,12 @@ class RequestDispatcher:
             processes=lambda: self.processes,
             kill=self._kill_without_restart,
             usage=metrics.usage,
+        )
+        self._reservations = ReservationManager(
+            engine.economy.ledger,
+            self._grants,
+            self._accounts,
+            metrics.usage
         )
         self.batches: Final = BatchManager(
             engine,
@@ -354,7 +363,7 @@ class RequestDispatcher:
         match operation:
             case messages.Submit():
                 return self._submissions.submit(number, operation)
-            case messages.SyncBatches():
+            case batch_messages.SyncBatches():
                 return self.batches.sync(operation)
             case messages.ListProcesses(all=include_exited, prefix=prefix):
                 active = self._engine.processes.by_name
@@ -416,12 +425,10 @@ class RequestDispatcher:
                 return messages.GrantList(self._grants.records())
             case messages.Revoke(grant=grant):
                 return messages.GrantList([self._grants.revoke(grant)])
-            case messages.ExtendGrant():
-                return messages.GrantList(self._grants.extend(operation))
+            case batch_messages.Reserve() | batch_messages.ExtendGrant() | batch_messages.Settle() | batch_messages.ListShares():
+                return self._reservations.handle(operation)
             case messages.SetReserved(name=name, credits=credits):
                 return messages.ProcessList(self._set_reserved(name, credits))
-            case messages.Settle(grant=grant, credits=credits, used=used):
-                return messages.GrantList(self._grants.settle(grant, credits, used))
             case messages.GetUsage(pid=pid):
                 found = self._exited.get(pid)
                 return messages.UsageResult(Used() if found is None else final_usage(found.record))

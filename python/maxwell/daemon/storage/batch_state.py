@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from datetime import UTC, datetime
 from pathlib import Path
@@ -101,7 +102,7 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         account=config.account,
         state="dead" if outcome else "running" if cursor.last_index else "pending",
         kind="command" if config.command else "module",
-        what=" ".join(config.command or (display_name(config.module), *config.args)),
+        what=shlex.join(config.command or (display_name(config.module), *config.args)),
         submitted_at=submitted_at.isoformat(timespec="seconds"),
         age_ms=max(0, int((time.time() - template.submitted_s) * 1_000)),
         balance_credits=0,

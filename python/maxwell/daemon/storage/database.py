@@ -120,6 +120,10 @@ class Table(Generic[K, T]):
         self._dropped.add(key)
         self._store.mark_changed(self)
 
+    def keep_smallest(self, count: int) -> None:
+        """Deletes all but the `count` rows with the smallest integer values, without staging."""
+        self._store.keep_smallest(self._name, count)
+
     def delete_prefix(self, start: str) -> None:
         """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
@@ -279,6 +283,12 @@ class Store:
             return self._connection.execute(query).fetchall()
         except sqlite3.Error as error:
             raise self._fatal_error(str(error)) from error
+
+    def keep_smallest(self, name: str, count: int) -> None:
+        """Implements `Table.keep_smallest`. If the disk is full, the rows stay."""
+        kept = f"SELECT key FROM {name} ORDER BY CAST(value AS INTEGER) LIMIT ?"  # noqa: S608 - trusted table name
+        with suppress(sqlite3.OperationalError):
+            self._connection.execute(f"DELETE FROM {name} WHERE key NOT IN ({kept})", (count,))  # noqa: S608 - trusted table name
 
     @property
     def is_changed(self) -> bool:

@@ -111,6 +111,13 @@ class GrantRow(msgspec.Struct, frozen=True):
 
     payer: str
     holder: str
+    shares: dict[str, int] = {}
+    """The credits of a reservation's unsettled shares, by the suffix that each adds to its ID."""
+
+    @property
+    def is_reservation(self) -> bool:
+        """Whether the grant pays for attempts on other nodes, and so has no token or expiry."""
+        return bool(self.shares)
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True):

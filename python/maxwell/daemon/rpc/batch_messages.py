@@ -1,0 +1,108 @@
+"""RPC messages for the batches and credit reservations of cluster jobs.
+
+In these messages, `home` is empty for this node's own accounts, and otherwise names the node whose
+accounts this node has adopted.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from maxwell.api.daily_usage import Used
+from maxwell.api.models import Process
+from maxwell.records.exit_causes import Cancellation
+
+
+class Reserve(msgspec.Struct, frozen=True, tag="reserve"):
+    """Reserves `credits` for each of up to `count` attempts, or fails if none is affordable."""
+
+    account: str
+    credits: int
+    count: int = 1
+    ahead: int = 0
+    """Further attempts to reserve for, if that takes only a small part of the balance."""
+    keep_credits: int = 0
+    """The balance to leave for jobs that are starting on this node."""
+
+
+class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
+    """Reserves more credits for an attempt, up to the payer's balance. Peers also send this."""
+
+    grant: str
+    required_credits: int
+    preferred_credits: int
+    """A higher total, which may take only a tenth of the payer's spare credits."""
+
+
+class Bill(msgspec.Struct, frozen=True):
+    """The charge for one share of a reservation. Peers also send this."""
+
+    grant: str
+    credits: int
+    used: Used | None = None
+    """The attempt's usage. Only the first part of a bill carries it."""
+
+
+class Settle(msgspec.Struct, frozen=True, tag="settle"):
+    """Charges each share that is still open and refunds the rest of it.
+
+    Fails unless this node holds the accounts of `home`.
+    """
+
+    bills: list[Bill]
+    home: str = ""
+
+
+class ListShares(msgspec.Struct, frozen=True, tag="list_shares"):
+    """Lists the open shares of a home's accounts."""
+
+    home: str = ""
+
+
+class Shares(msgspec.Struct, frozen=True, tag="shares"):
+    """The response to a `ReservationOperation`: the credits of open shares, by ID."""
+
+    credits: dict[str, int]
+
+
+ReservationOperation: TypeAlias = Reserve | ExtendGrant | Settle | ListShares
+
+
+class BatchJobExit(msgspec.Struct, frozen=True):
+    """The result of one batch job that was scheduled through the cluster."""
+
+    batch: str
+    number: int
+    """The batch's process number, which distinguishes batches that reuse a name."""
+    index: int
+    status: Process | None = None
+    """None if the job could not be submitted."""
+    cancellation: Cancellation | None = None
+    """Cancels the queued jobs, if they cannot run either."""
+
+
+class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
+    """Reports which cluster-scheduled batch jobs exited, and requests those that are active.
+
+    The request is idempotent.
+    """
+
+    exits: list[BatchJobExit]
+
+
+class ClusterBatch(msgspec.Struct, frozen=True):
+    """A batch whose jobs may run on any node, with the indexes of its active jobs."""
+
+    name: str
+    number: int
+    template: str
+    active: list[int]
+    cancellation: Cancellation | None
+
+
+class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
+    """The response to `SyncBatches`."""
+
+    batches: list[ClusterBatch]

@@ -1,0 +1,139 @@
+"""Reserves credits for attempts that run on other nodes, and pays their bills.
+
+A reservation is one grant that covers a range of attempts. Each attempt has a share of it,
+named `ID.k`. Settling a share deletes it, so that a repeated bill charges nothing, and the
+reservation is deleted with its last share. Reservations have no token and never expire.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import Used
+from maxwell.daemon.rpc.batch_messages import ExtendGrant, ListShares, Reserve, Settle, Shares
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.services.grants import GRANTS_MAX
+from maxwell.daemon.storage.state import GrantRow
+from maxwell.errors import NodeError
+from maxwell.grants.token import PREFIX
+from maxwell.market.grant_limits import Allowance
+
+if TYPE_CHECKING:
+    from maxwell.daemon.rpc.batch_messages import Bill, ReservationOperation
+    from maxwell.daemon.services.accounts import AccountManager
+    from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.storage.usage import UsageTracker
+    from maxwell.market.ledger import Ledger
+
+HOLDER: Final = "cluster"
+"""The holder under which `maxwell grant ls` lists reservations."""
+SHARES_MAX: Final = 100
+"""Maximum number of attempts in one reservation, whose row is rewritten for every bill."""
+SPARE_DIVISOR: Final = 10
+"""Credits that are not required yet may take a tenth of the spare balance."""
+
+
+class ReservationManager:
+    """Opens, extends and settles the reservations of this node's own and adopted accounts."""
+
+    def __init__(
+        self, ledger: Ledger, grants: GrantManager, accounts: AccountManager, usage: UsageTracker
+    ) -> None:
+        self._ledger = ledger
+        self._grants = grants
+        self._accounts = accounts
+        self._usage = usage
+
+    def handle(self, operation: ReservationOperation) -> Shares:
+        """Handles a request.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account cannot pay for one attempt.
+            NodeError: MX2002 if the account is not on this node.
+        """
+        match operation:
+            case Reserve():
+                return Shares(self._reserve(operation))
+            case ExtendGrant():
+                return Shares(self._extend(operation))
+            case Settle(bills, home):
+                # Only the holder of the accounts knows that a missing share has been settled.
+                self._accounts.require(f"{DEFAULT_ACCOUNT}@{home}" if home else DEFAULT_ACCOUNT)
+                for bill in bills:
+                    self._settle(bill)
+                return Shares({})
+            case ListShares(home):
+                return Shares(self._list(home))
+
+    def _list(self, home: str) -> dict[str, int]:
+        return {
+            name.removeprefix(PREFIX) + suffix: credits
+            for name, row in self._grants.rows.items()
+            if row.payer.partition("@")[2] == home
+            for suffix, credits in row.shares.items()
+        }
+
+    def _reserve(self, request: Reserve) -> dict[str, int]:
+        rows = self._grants.rows
+        if len(rows) >= GRANTS_MAX:
+            raise NodeError(
+                f"too many grants and credit reservations (maximum {GRANTS_MAX:,})",
+                hint="wait for jobs to finish, or submit them as a batch",
+            )
+        payer, each = self._accounts.require(request.account), max(1, request.credits)
+        self._accounts.require_funds(payer, request.credits + request.keep_credits)
+        spare = self._ledger.balance(payer) - request.keep_credits
+        count = max(1, min(request.count, spare // each))
+        if request.ahead:
+            held = sum(sum(row.shares.values()) for row in rows.values() if row.payer == payer)
+            count = max(count, min(count + request.ahead, (spare // SPARE_DIVISOR - held) // each))
+        id_ = secrets.token_hex(8)
+        shares = {f".{k}": request.credits for k in range(min(count, SHARES_MAX))}
+        allowance = Allowance(energy_uj=sum(shares.values()))
+        self._grants.open(PREFIX + id_, GrantRow(payer, HOLDER, shares=shares), allowance)
+        return {id_ + suffix: credits for suffix, credits in shares.items()}
+
+    def _extend(self, request: ExtendGrant) -> dict[str, int]:
+        if (found := self._find(request.grant)) is None:
+            return {}
+        name, suffix, row = found
+        reserved, required = row.shares[suffix], request.required_credits
+        available = reserved + self._ledger.balance(row.payer)
+        spare = max(0, available - required)
+        total = min(available, request.preferred_credits, required + spare // SPARE_DIVISOR)
+        if total > reserved:
+            self._ledger.extend_grant(name, row.payer, total - reserved)
+            self._grants.update(name, replace(row, shares=row.shares | {suffix: total}))
+        return {request.grant: max(total, reserved)}
+
+    def _settle(self, bill: Bill) -> None:
+        if (found := self._find(bill.grant)) is None:
+            return
+        name, suffix, row = found
+        shares = dict(row.shares)
+        self._ledger.move(name, row.payer, min(shares.pop(suffix), self._ledger.balance(name)))
+        if shares:
+            self._grants.update(name, replace(row, shares=shares))
+        else:
+            self._grants.close(name)
+        charged = max(0, min(bill.credits, self._ledger.balance(row.payer)))
+        self._ledger.expire(row.payer, charged)
+        self._usage.record_bill(row.payer, replace(bill.used or Used(), paid_credits=charged))
+
+    def _find(self, share: str) -> tuple[str, str, GrantRow] | None:
+        """Returns the account name, suffix and row of a share that is still open."""
+        id_, dot, number = share.partition(".")
+        name, suffix = PREFIX + id_, dot + number
+        row = self._grants.rows.get(name)
+        if row is None or self._ledger.grants[name].is_revoked:
+            return None
+        if not (suffix or row.is_reservation) and row.holder == HOLDER:
+            # aac8372 stored each reservation as an ordinary grant.
+            row = replace(row, shares={"": self._ledger.balance(name)})
+            self._grants.update(name, row)
+            self._ledger.grants[name].expires_s = None
+            self._ledger.grants.changed.add(name)
+        return (name, suffix, row) if suffix in row.shares else None
