@@ -61,7 +61,14 @@ def join(
     )
     peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads)
     peer_app = App(
-        local, [*peers.routes, *homes.peer_routes, *proxy.peer_routes, *proxied.peer_routes]
+        local,
+        [
+            *peers.routes,
+            *handlers.peer_routes,
+            *homes.peer_routes,
+            *proxy.peer_routes,
+            *proxied.peer_routes,
+        ],
     )
     app = route_by_credential(holder_app=holder_app, operator_app=operator_app)
     return ClusterService(

@@ -137,7 +137,9 @@ class HomeForwarder:
 
         def is_cached() -> bool:
             has_row = not spec.attach and "count" not in (spec.process or {})
-            return not has_row or any(row.id == spec.id for row in member.jobs.values())
+            if not has_row or member.reconciler.is_upgraded:  # Handlers load rows on demand.
+                return True
+            return any(row.id == spec.id for row in member.jobs.values())
 
         async def respond(scope: Scope, receive: Receive, send: Send) -> None:
             async def send_when_cached(message: Message) -> None:
