@@ -15,6 +15,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The node name; derived from the hostname if empty."""
     state: str = ""
     """The node's state directory."""
+    env_key_file: str = ""
+    """The file with the keys that encrypt jobs' environment variables."""
     idle_mw: int = 0
     """The node's idle power draw."""
     full_mw: int = 0

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.actions import Action, Renew, Start, Stop
+from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
 from maxwell.cluster.core.state_cache import LocalAttempt
 from maxwell.cluster.core.state_schema import LEASE_MS, NO_COST, AttemptCost, JobRow
@@ -78,6 +78,7 @@ class Reconciler(VmMoves):
         cost: AttemptCost = NO_COST,
         checkpoint: VmCheckpoint | None = None,
         event: str = "",
+        results: Amendment | None = None,
     ) -> None:
         """Records that a job's process on this node has exited.
 
@@ -92,13 +93,14 @@ class Reconciler(VmMoves):
             cost: the cost of this attempt alone.
             checkpoint: a VM's latest state, which no node has resumed.
             event: a sentence that explains why the VM was left in `checkpoint`.
+            results: adds the attempt's files to the row, in the write that accepts its exit.
         """
         attempt = self._attempt(name, fence)
         if attempt is not None:
             attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
             attempt.is_final |= is_final
             attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
-            attempt.checkpoint, attempt.event = checkpoint, event
+            attempt.checkpoint, attempt.event, attempt.results = checkpoint, event, results
 
     def migrate(self, name: str, target: str) -> bool:
         """Requests a migration; returns False unless the job is running and movable."""
@@ -248,6 +250,7 @@ class Reconciler(VmMoves):
                 )
                 self._offer(row, actions)
         elif attempt.state == "ended":
+            row = row if attempt.results is None else attempt.results(row)
             if attempt.checkpoint is None or attempt.is_final:
                 self._finish_or_restart(row, attempt, actions)
             else:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.config.job_options import JOB_OPTIONS
 
 _OVERHEAD_BYTES: Final = 1_024
@@ -50,6 +50,7 @@ def with_required_schema(row: JobRow) -> JobRow:
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
+    versions += [QUEUE_SCHEMA] if row.encrypted_env else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

@@ -81,6 +81,8 @@ class LocalAttempt:
         self.move: Final = VmMove()
         self.checkpoint: VmCheckpoint | None = None
         """The checkpoint from which a VM continues after this attempt has ended."""
+        self.results: Amendment | None = None
+        """Adds the files that the attempt left to its job's row."""
         self.event = ""
         """Why the attempt ended with `checkpoint`, as a sentence for `maxwell why`."""
 

@@ -77,6 +77,8 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The credits per microjoule that the node waives for jobs that leave an overheated peer."""
     adopted: tuple[str, ...] = ()
     """The nodes whose accounts this node has taken over."""
+    has_env_key: bool = False
+    """Whether the node has a key to encrypt jobs' environment variables."""
 
     @property
     def is_up(self) -> bool:
@@ -168,6 +170,8 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     """Relative paths in the submitted directory that were not sent and must not be written."""
     has_unsaved_files: bool = False
     """Whether files are missing from `JobRow.folder` that the guest did not delete."""
+    results_error: str = ""
+    """Why results of an attempt that the current one continues are missing."""
     bid_ppm: int | None = None
     urgency_millis: int | None = None
     """With `bid_ppm`, the latest `maxwell bid`. At most one of them is set."""
@@ -195,6 +199,10 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The SHA-256 of the latest archive of the `--carry` directory."""
     result_streams: tuple[str, ...] = ()
     """The output streams that the job's rewards read."""
+    encrypted_env: str = ""
+    """The job's environment variables, if `work` omits them; see `env_encryption`."""
+    copies: tuple[str, ...] = ()
+    """The nodes that store `folder`, once an attempt has changed it. An older node may drop it."""
     sent: str = ""
     """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""
