@@ -203,10 +203,16 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         if not is_named:
             keys["name"] = process_name(_program(keys))
         _replace_files(keys, FILE_KEYS, files)
+        account = keys["account"]
+        if isinstance(account, str):  # An account that this node took over is `NAME@HOME`.
+            keys["account"] = account.partition("@")[0]
         # The engine checks that the account exists.
         account_tables = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
         data = {"account": account_tables, "process": [keys]}
         fleet = parse_fleet(data, directory, source=Source("submission"), use="submission")
+        if account != keys["account"]:
+            adopted = (msgspec.structs.replace(p, account=account) for p in fleet.processes)
+            fleet = msgspec.structs.replace(fleet, processes=tuple(adopted))
         accounts = ()
         warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
     if body.attach and (len(fleet.processes) != 1 or fleet.processes[0].is_template):
