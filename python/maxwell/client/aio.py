@@ -11,6 +11,7 @@ import aiohttp
 from yarl import URL
 
 from maxwell.api.log_files import FrameDecoder
+from maxwell.api.missing_nodes import MISSING_NODES_HEADER
 from maxwell.api.models import (
     Account,
     Change,
@@ -59,11 +60,14 @@ class AsyncNode:
 
     Attributes:
         on_warning: called with each warning about files that were not uploaded or written back.
+        missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
+            `all peers` if the node has no contact with its cluster.
     """
 
     def __init__(self, address: Address) -> None:
         self.address: Final = address
         self.on_warning: Callable[[str], None] = lambda text: None
+        self.missing_nodes = ""
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -184,6 +188,7 @@ class AsyncNode:
             if not call.is_idempotent or error.code != NodeError.default_code:
                 raise
             reply = await self._exchange(call)
+        self.missing_nodes = reply.missing_nodes
         return requests.decode_response(call, self.address, reply)
 
     async def _upload_directory(self, work: Submission) -> Submission:
@@ -435,7 +440,12 @@ def connect(
 
 async def _reply(response: aiohttp.ClientResponse) -> requests.RawResponse:
     content = await response.read()
-    return requests.RawResponse(response.status, content, response.headers.get("server", ""))
+    return requests.RawResponse(
+        response.status,
+        content,
+        response.headers.get("server", ""),
+        response.headers.get(MISSING_NODES_HEADER, ""),
+    )
 
 
 @contextmanager

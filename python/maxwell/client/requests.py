@@ -67,6 +67,7 @@ class RawResponse(NamedTuple):
     content: bytes
     server: str = ""
     """The `Server` header: `maxwell/VERSION`."""
+    missing_nodes: str = ""
 
 
 def node_info() -> ApiRequest[Node]:

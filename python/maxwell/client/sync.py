@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from maxwell.api.missing_nodes import MISSING_NODES_HEADER
 from maxwell.api.models import (
     Account,
     Change,
@@ -54,6 +55,8 @@ class SyncNode:
     Attributes:
         on_send: called before each file upload, which may be slow.
         on_warning: called with each warning about files that were not uploaded or written back.
+        missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
+            `all peers` if the node has no contact with its cluster.
     """
 
     def __init__(self, address: Address) -> None:
@@ -62,6 +65,7 @@ class SyncNode:
         self._tls_context: SSLContext | None = None
         self.on_send: Callable[[UploadFile], None] = lambda content: None
         self.on_warning: Callable[[str], None] = lambda text: None
+        self.missing_nodes = ""
 
     def __enter__(self) -> Self:
         return self
@@ -182,6 +186,7 @@ class SyncNode:
             if not call.is_idempotent or error.code != NodeError.default_code:
                 raise
             reply = self._exchange(call)
+        self.missing_nodes = reply.missing_nodes
         return requests.decode_response(call, self.address, reply)
 
     def _upload_directory(self, work: Submission) -> Submission:
@@ -464,7 +469,10 @@ def _read_chunks(address: Address, read: Callable[[], bytes]) -> Iterator[bytes]
 
 def _reply(response: HTTPResponse) -> requests.RawResponse:
     return requests.RawResponse(
-        response.status, response.read(), response.headers.get("server", "")
+        response.status,
+        response.read(),
+        response.headers.get("server", ""),
+        response.headers.get(MISSING_NODES_HEADER, ""),
     )
 
 

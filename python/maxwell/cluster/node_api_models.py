@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final, Literal, TypeAlias
 from urllib.parse import quote
 
 import msgspec
@@ -11,14 +11,40 @@ from maxwell.api.models import API
 from maxwell.client.requests import ApiRequest
 
 NODES: Final = f"{API}/nodes"
+MEMBERSHIP: Final = f"{API}/membership"
+STATE_LABELS: Final = {
+    "up": "up",
+    "draining": "draining",
+    "fenced": "dead",
+    "left": "left",
+    "unknown": "unknown",
+}
+Outage: TypeAlias = Literal["disconnected", "no_lease", "refused"]
+
+
+class Membership(msgspec.Struct, kw_only=True, frozen=True):
+    """The contact of the responding node with its cluster."""
+
+    name: str
+    state: Literal["joined"] | Outage
+    reason: str
+    """The outage in words; empty if the node has joined."""
+    is_connected: bool
+    has_lease: bool
+    missing_nodes: list[str]
+    """The nodes that are down and whose accounts have not been taken over."""
 
 
 class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     """A cluster node's status, as returned by the API."""
 
     name: str
-    state: Literal["up", "draining", "fenced", "left"]
-    """`fenced` means that the node's lease expired and peers may take over its jobs."""
+    state: Literal["up", "draining", "fenced", "left", "unknown"] | Outage
+    """`fenced` means that the node's lease expired and peers may take over its jobs.
+
+    The API sends only the first four values, because released clients reject any other.
+    `maxwell node ls` substitutes the rest if the record is stale.
+    """
     is_here: bool
     """Whether this node served the request."""
     cells: int
@@ -38,6 +64,28 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     runs_vms: bool = False
     has_lease: bool | None = None
     """Whether the node that served the request is in contact with the cluster; None for others."""
+    is_stale: bool = False
+    """Whether this is only the last known status, because the cluster is out of reach."""
+    accounts_on: str | None = None
+    """The node that has taken over this node's accounts."""
+
+    @classmethod
+    def unregistered(cls, name: str) -> ClusterNode:
+        """Returns the record of a responding node that the cluster does not list."""
+        return cls(
+            name=name,
+            state="unknown",
+            is_here=True,
+            cells=0,
+            price_ppm=0,
+            headroom_mw=0,
+            power_mw=0,
+            jobs=0,
+            heat="",
+            temperature_c=None,
+            version="",
+            has_lease=False,
+        )
 
 
 class StandaloneNode(msgspec.Struct, kw_only=True, frozen=True):
@@ -62,6 +110,11 @@ class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 def nodes() -> ApiRequest[list[ClusterNode]]:
     """Builds a request to list the cluster's nodes."""
     return ApiRequest("GET", NODES, list[ClusterNode])
+
+
+def membership() -> ApiRequest[Membership]:
+    """Builds a request for a node's contact with its cluster."""
+    return ApiRequest("GET", MEMBERSHIP, Membership)
 
 
 def drain(name: str, *, on: bool) -> ApiRequest[ClusterNode]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.cluster.node_api_models import STATE_LABELS
 from maxwell.observe.column_fitting import Column, plain_lines
 from maxwell.observe.number_format import price, watts
 
@@ -23,7 +24,7 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
     columns = [
         Column(title="name", cells=[node.name for node in nodes], rank=0, justify="left"),
         Column(title="state", cells=[_state(node) for node in nodes], rank=0, justify="left"),
-        Column(title="cores", cells=[f"{node.cells:,}" for node in nodes], rank=3),
+        Column(title="cores", cells=[f"{n.cells:,}" if n.cells else "–" for n in nodes], rank=3),
         Column(title="price", cells=if_up([price(node.price_ppm) for node in nodes]), rank=1),
         Column(title="power", cells=if_up([watts(node.power_mw) for node in nodes]), rank=1),
         Column(title="headroom", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
@@ -35,6 +36,9 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
     if any(ppm is not None for ppm in lowered):
         cells = ["–" if ppm is None else price(ppm) for ppm in lowered]
         columns.insert(4, Column(title="evacuation price", cells=cells, rank=1))
+    if any(node.accounts_on for node in nodes):
+        cells = [node.accounts_on or "–" for node in nodes]
+        columns.append(Column(title="accounts on", cells=cells, rank=0, justify="left"))
     return plain_lines(columns, width)
 
 
@@ -54,8 +58,10 @@ def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:
 
 def _state(node: ClusterNode) -> str:
     """Formats a node's state, adding its thermal state if abnormal."""
-    label = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
-    return f"{label}, {node.heat}" if node.heat not in ("", "ok", "draining") else label
+    label = STATE_LABELS.get(node.state, node.state.replace("_", " "))
+    return (
+        label if node.is_stale or node.heat in ("", "ok", "draining") else f"{label}, {node.heat}"
+    )
 
 
 def _heat(node: ClusterNode) -> str:

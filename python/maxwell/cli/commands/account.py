@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.cluster_status import warn_if_incomplete
 from maxwell.cli.commands import mint
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
@@ -65,6 +66,7 @@ def ls(*, json: bool, node: str | None) -> int:
     """List the accounts, with the cost of today's model calls."""
     with connect(node) as client:
         accounts = client.accounts()
+        warn_if_incomplete(client)
     if json:
         print_json(accounts)
     else:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.cluster_status import warn_if_incomplete
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
@@ -181,6 +182,7 @@ def ls(*, json: bool, node: str | None) -> int:
     """
     with connect(node) as client:
         grants = client.grants()
+        warn_if_incomplete(client)
     if json:
         print_json(grants)
         return 0

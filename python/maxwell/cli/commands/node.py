@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import click
+from msgspec.structs import replace
 
+from maxwell.cli.cluster_status import UNKNOWN_ROUTE, read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import terminal_width
+from maxwell.cli.ui.console import print_warning, terminal_width
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from maxwell.client.requests import ApiRequest
-    from maxwell.cluster.node_api_models import ClusterNode, StandaloneNode
+    from maxwell.cluster.node_api_models import ClusterNode, Membership, StandaloneNode
 
 T = TypeVar("T")
-_UNKNOWN_ROUTE: Final = "MX1001"
-"""The error with which a standalone node answers a cluster request."""
 
 
 @click.group(subcommand_metavar="ls|drain|rm ...")
@@ -96,9 +96,9 @@ def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
 
     with connect(node) as client:
         try:
-            return client.ask(nodes())
+            return _with_outage(client.ask(nodes()), read_membership(client))
         except MaxwellError as error:
-            if error.code != _UNKNOWN_ROUTE:
+            if error.code != UNKNOWN_ROUTE:
                 raise
         status = client.info()
     return StandaloneNode(
@@ -110,13 +110,29 @@ def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
     )
 
 
+def _with_outage(nodes: list[ClusterNode], status: Membership | None) -> list[ClusterNode]:
+    """Replaces outdated states and prints a warning if the node has lost its cluster."""
+    from maxwell.cluster.node_api_models import ClusterNode
+
+    if status is None or status.state == "joined":
+        if any(node.is_stale for node in nodes):
+            print_warning("the state of the nodes could not be read from NATS")
+        return [replace(node, state="unknown") if node.is_stale else node for node in nodes]
+    print_warning(status.reason)
+    if not any(node.is_here for node in nodes):
+        nodes = [ClusterNode.unregistered(status.name), *nodes]
+    return [
+        replace(n, state=status.state if n.is_here else "unknown", is_stale=True) for n in nodes
+    ]
+
+
 def _cluster_request(node: str | None, call: ApiRequest[T]) -> T:
     """Sends a cluster request; raises `NodeError` if the node is standalone."""
     with connect(node) as client:
         try:
             return client.ask(call)
         except MaxwellError as error:
-            if error.code != _UNKNOWN_ROUTE:
+            if error.code != UNKNOWN_ROUTE:
                 raise
             raise NodeError(
                 "this node is not part of a cluster",

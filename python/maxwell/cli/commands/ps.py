@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.cluster_status import warn_if_incomplete
 from maxwell.cli.daemon_connection import (
     complete_node_process,
     connect,
@@ -45,6 +46,7 @@ def command(
             processes, code = for_each(unique, lambda name: client.process(name).info())
         else:
             processes, code = client.processes(ended=ended), 0
+        warn_if_incomplete(client)
     if json:
         print_json(processes)
     elif settings.quiet:

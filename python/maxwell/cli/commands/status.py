@@ -5,7 +5,10 @@ from __future__ import annotations
 import sys
 
 import click
+from msgspec.structs import asdict
 
+from maxwell.api.missing_nodes import describe_missing, join_names
+from maxwell.cli.cluster_status import read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
 from maxwell.units import format_energy, format_power
@@ -18,9 +21,9 @@ from maxwell.units import format_energy, format_power
 def command(*, json: bool, node: str | None) -> int:
     """Show a node's version, active scheduler, power and number of processes."""
     with connect(node) as client:
-        status = client.info()
+        status, cluster = client.info(), read_membership(client)
     if json:
-        print_json(status)
+        print_json(status if cluster is None else asdict(status) | {"cluster": cluster})
         return 0
     scheduler, power = status.scheduler, format_power(status.power_mw)
     if status.scheduler_ejection is not None:
@@ -36,5 +39,10 @@ def command(*, json: bool, node: str | None) -> int:
         "energy": f"{format_energy(status.energy_uj)} ({status.provenance})",
         "processes": f"{status.processes:,} active, {status.ended:,} exited",
     }
+    if cluster is not None:
+        text = cluster.reason or f"joined as {cluster.name}"
+        if cluster.missing_nodes and not cluster.reason:
+            text += f"; {describe_missing(join_names(cluster.missing_nodes))}"
+        rows["cluster"] = text
     sys.stdout.writelines(f"{name:<11}{value}\n" for name, value in rows.items())
     return 0

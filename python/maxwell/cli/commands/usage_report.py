@@ -77,7 +77,8 @@ def command(*, since: str, until: str, csv: bool, local: bool, json: bool, node:
 
 def _days(node: str | None, since: date, until: date, *, local: bool) -> list[AccountDay]:
     """Fetches usage from the daemon, or from its database if it is stopped."""
-    from maxwell.api.daily_usage import MISSING_NODES_HEADER, AccountDay, read_daily_usage
+    from maxwell.api.daily_usage import AccountDay, read_daily_usage
+    from maxwell.api.missing_nodes import MISSING_NODES_HEADER
     from maxwell.api.models import API
     from maxwell.api.state_dir import DATABASE_FILE
     from maxwell.client.requests import decoder_of

@@ -9,7 +9,8 @@ from starlette.routing import Route
 
 from maxwell.cluster.core.discounts import evacuation_price_ppm
 from maxwell.cluster.http.job_registration import cluster_timeout_error
-from maxwell.cluster.node_api_models import NODES, ClusterNode, Drain
+from maxwell.cluster.http.membership import current_nodes, membership_of
+from maxwell.cluster.node_api_models import MEMBERSHIP, NODES, ClusterNode, Drain
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.http.validation import read_json_body
 from maxwell.errors import NodeError, choices_hint
@@ -34,6 +35,7 @@ class NodeHandlers:
     def routes(self) -> list[Route]:
         """The node management routes, served in addition to the single-node API."""
         return [
+            Route(MEMBERSHIP, self.membership, methods=["GET"]),
             Route(NODES, self.nodes, methods=["GET"]),
             Route(f"{NODES}/{{name}}", self.remove, methods=["DELETE"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
@@ -43,8 +45,16 @@ class NodeHandlers:
     async def nodes(self, request: Request) -> Response:
         """Lists the cluster's nodes, sorted by name."""
         del request
-        members = self._member.reconciler.members
-        return json_response([self._record(members[name]) for name in sorted(members)])
+        current = await current_nodes(self._member)
+        rows = self._member.reconciler.members if current is None else current
+        return json_response(
+            [self._record(rows[n], is_stale=current is None) for n in sorted(rows)]
+        )
+
+    async def membership(self, request: Request) -> Response:
+        """Describes this node's contact with the cluster."""
+        del request
+        return json_response(membership_of(self._member))
 
     async def remove(self, request: Request) -> Response:
         """Removes a node that is down from the cluster, and returns its last status.
@@ -122,9 +132,10 @@ class NodeHandlers:
         node = self._member.drain(is_on=is_on)
         return json_response(self._record(node))
 
-    def _record(self, row: NodeRow) -> ClusterNode:
+    def _record(self, row: NodeRow, *, is_stale: bool = False) -> ClusterNode:
         member = self._member
         is_here = row.name == member.name and not member.reconciler.has_name_conflict
+        holder = member.reconciler.holder_of(row.name)
         return ClusterNode(
             name=row.name,
             state=row.state,
@@ -140,4 +151,6 @@ class NodeHandlers:
             evacuation_price_ppm=evacuation_price_ppm(row, self._member.reconciler),
             runs_vms=row.runs_vms,
             has_lease=member.reconciler.has_lease(member.now_ms()) if is_here else None,
+            is_stale=is_stale,
+            accounts_on=None if holder == row.name else holder,
         )

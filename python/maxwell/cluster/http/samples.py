@@ -8,6 +8,8 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS
+from maxwell.cluster.http.membership import current_nodes
 from maxwell.daemon.http.responses import encode
 
 if TYPE_CHECKING:
@@ -25,15 +27,17 @@ async def with_cluster_samples(
     list_active: Callable[[], Awaitable[list[api.Process]]],
 ) -> AsyncIterator[bytes]:
     """Yields event lines, adding the processes and power of all nodes to each sample."""
+    peers_mw, refresh_at_ms = 0, 0
     async for lines in events:
         for line in lines.splitlines(keepends=True):
             if not line.startswith(_SAMPLE_PREFIX):
                 yield line
                 continue
             sample = _sample_decoder.decode(line)
-            peers = (
-                n for n in member.reconciler.nodes.values() if n.is_up and n.name != member.name
-            )
-            power_mw = sample.node.power_mw + sum(peer.power_mw for peer in peers)
+            if member.now_ms() >= refresh_at_ms:
+                nodes = (await current_nodes(member) or {}).values()
+                peers_mw = sum(n.power_mw for n in nodes if n.is_up and n.name != member.name)
+                refresh_at_ms = member.now_ms() + HEARTBEAT_MS
+            power_mw = sample.node.power_mw + peers_mw
             sample = replace(sample, processes=await list_active(), cluster_power_mw=power_mw)
             yield encode(sample) + b"\n"

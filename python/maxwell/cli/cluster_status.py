@@ -1,0 +1,36 @@
+"""Reports a node's contact with its cluster on the command line."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.missing_nodes import ALL_PEERS, describe_missing
+from maxwell.cli.ui.console import print_warning
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.client.sync import SyncNode
+    from maxwell.cluster.node_api_models import Membership
+
+UNKNOWN_ROUTE: Final = "MX1001"
+"""The error with which a standalone node answers a cluster request."""
+
+
+def read_membership(client: SyncNode) -> Membership | None:
+    """Returns a node's status in its cluster, or None for a standalone or older node."""
+    from maxwell.cluster.node_api_models import membership
+
+    try:
+        return client.ask(membership())
+    except MaxwellError as error:
+        if error.code != UNKNOWN_ROUTE:
+            raise
+        return None
+
+
+def warn_if_incomplete(client: SyncNode) -> None:
+    """Prints a warning if the client's last response lacks the data of some nodes."""
+    if missing := client.missing_nodes:
+        status = read_membership(client) if missing == ALL_PEERS else None
+        reason = (status and status.reason) or describe_missing(missing)
+        print_warning(f"the list may be incomplete or out of date: {reason}")
