@@ -42,7 +42,7 @@ from maxwell.util.user_file_io import put_file
 from maxwell.vm.monitors.selection import has_vm_programs
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Container
 
     from starlette.types import ASGIApp
 
@@ -105,7 +105,9 @@ class Member:
         self._store: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
-        self.retained_ids: set[str] = set()
+        self.retained_ids: Container[str] = ()
+        self.job_listeners: list[Callable[[str], None]] = []
+        """Called with a job's name when its cached row may have changed."""
         self._is_denied = False
         self._wakeup = asyncio.Event()
         self._waiters: set[asyncio.Event] = set()
@@ -261,6 +263,8 @@ class Member:
 
     def _on_job_update(self, name: str, row: JobRow | None, revision: int) -> None:
         self.reconciler.on_job_update(name, row, revision, self.now_ms())
+        for listener in self.job_listeners:
+            listener(name)
         self._notify()
 
     def _on_rollback(self) -> None:

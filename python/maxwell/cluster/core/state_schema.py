@@ -110,6 +110,8 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Credits added to the job during this remote run."""
     discount_ppm: int = 0
     """The credits per microjoule that the executing node deducts from the bill."""
+    used: tuple[int, ...] = ()
+    """The `Used.counters` of a bill that could not be delivered. An older node may drop it."""
 
 
 class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

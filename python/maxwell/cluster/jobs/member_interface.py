@@ -37,6 +37,9 @@ class MemberContext(Protocol):
     def jobs(self) -> dict[str, JobRow]: ...
 
     @property
+    def job_listeners(self) -> list[Callable[[str], None]]: ...
+
+    @property
     def files(self) -> JobFiles: ...
 
     @property
