@@ -16,7 +16,7 @@ from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.member import Member
-from maxwell.daemon.rpc import batch_messages, messages
+from maxwell.daemon.rpc import batch_messages
 from maxwell.errors import InsufficientEnergy
 
 
@@ -77,7 +77,11 @@ class FakeMember:
         self.relay = SimpleNamespace(is_connected=True)
         self.engine = FakeEngine()
         self.open_grants = self.engine.open_grants
+        self.job_listeners: list[Callable[[str], None]] = []
+        self.held_homes = {"a"}
+        self.ledger = SimpleNamespace(holds=self.held_homes.__contains__)
         self.billing = RemoteBilling(self.member, cast("Any", self.engine))
+        self.billing.holds = self.ledger.holds  # The reconciler has no lease, so it starts nothing.
 
     @property
     def member(self) -> Member:
@@ -93,7 +97,12 @@ class FakeMember:
     async def is_live(self, name: str) -> bool:
         return name in self.pinned_names
 
-    def wake(self) -> None:
+    async def load_job(self, name: str) -> JobRow | None:
+        return self.jobs.get(name)
+
+    find_job = load_job
+
+    def wake(self, job: str = "") -> None:
         pass
 
     async def invalidate_writes(self, name: str) -> None:
@@ -113,7 +122,9 @@ class FakeMember:
         self.reconciler.on_write_result(action, revision, self.clock_ms)
         return revision
 
-    async def wait_until(self, predicate: Callable[[], bool], *, timeout_s: float) -> bool:
+    async def wait_until(
+        self, predicate: Callable[[], bool], *, timeout_s: float, job: str = ""
+    ) -> bool:
         self.clock_ms += int(timeout_s * 1_000)
         if self.clock_ms >= self.recovers_at_ms:
             self.deliver_updates()

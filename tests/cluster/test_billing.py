@@ -9,11 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.fake_member import FakeMember
+from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
 from maxwell.cluster.http.fund import JobFunding
-from maxwell.cluster.jobs.remote_billing import Bill
+from maxwell.cluster.jobs.reservation_client import SWEEP_INTERVAL_MS
+from maxwell.daemon.rpc.batch_messages import Bill
 from maxwell.errors import NodeError
 
 RESTARTABLE = JobRow(name="rep", id="one", home="a", work="{}", restart="lost", state="running")
@@ -120,3 +122,40 @@ def test_attempt_that_lost_its_job_before_it_was_published_can_be_billed(changes
     b.on_write_result(write, 2, 0)
     b.reconcile(0)
     assert not b.attempts
+
+
+def test_share_left_by_a_restart_is_refunded_once_no_write_can_refer_to_it() -> None:
+    home = home_of(ON_B)
+    home.open_grants |= {"first", "orphan", "delayed"}
+    home.run_billing_pass()
+    home.store.write("job", replace(RESTARTABLE, name="late", id="late", grants=("delayed",)), 0)
+    home.run_billing_pass()
+    assert len(home.open_grants) == 3
+    home.clock_ms += SWEEP_INTERVAL_MS
+    home.run_billing_pass()
+    assert home.open_grants == {"first", "delayed"}
+
+
+def test_bill_in_a_row_is_paid_once_and_only_by_the_holder() -> None:
+    attempt = replace(ON_B.lives[0], used=Used(paid_credits=5).counters)
+    home = home_of(replace(ON_B, state="ended", lives=(attempt,)))
+    home.open_grants.add("first")
+    home.held_homes.clear()
+    home.run_billing_pass()
+    assert (home.engine.charged, home.jobs["rep"].lives) == (0, (attempt,))
+    home.held_homes.add("a")
+    home.run_billing_pass()
+    asyncio.run(home.billing.pay(Bill("first", 5)))
+    assert (home.engine.charged, home.jobs["rep"].is_settled) == (5, True)
+    with pytest.raises(NodeError, match="does not hold"):
+        asyncio.run(home.billing.pay(Bill("other", 5), home="b"))
+
+
+def test_removing_a_node_frees_the_names_and_credits_of_its_jobs() -> None:
+    home = home_of(replace(ON_B, made_at="2026-01-01T00:00:00+00:00"))
+    home.open_grants.add("first")
+    for revision, is_removed in ((10, False), (11, True)):
+        node = replace(home.reconciler.nodes["b"], state="left", is_removed=is_removed)
+        home.reconciler.on_node_update(node, revision, 0)
+        home.run_billing_pass()
+        assert home.jobs["rep"].is_settled == (not home.open_grants) == is_removed

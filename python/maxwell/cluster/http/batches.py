@@ -1,50 +1,62 @@
-"""Submits the jobs of portable batches, which can run on any node, to the cluster.
+"""Feeds the jobs of portable batches, which can run on any node, to the cluster's queue.
 
-The engine stores each batch and decides which indexes may run, up to the `parallel` limit. A job's
-ID is derived from its index. After a daemon restart, the submitter therefore finds the existing row
-and does not run the job twice.
+The engine stores each batch as a template and a cursor. An index gets a row only while few of the
+batch's rows are waiting, so a queued job costs nothing. The index is committed before its row is
+created, and the row is kept until its exit is committed. After a restart or takeover, the submitter
+therefore finds the existing row, and neither runs nor counts the job twice.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from contextlib import suppress
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
-from maxwell.cluster.core.job_status import process_of, with_cost
+from maxwell.cluster.core.job_status import name_taken_error, process_of, with_cost
 from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
-from maxwell.config.batches import INDEX_VARIABLE, member_name, split_member_name
-from maxwell.daemon.rpc import batch_messages, messages
-from maxwell.errors import InsufficientEnergy, MaxwellError
+from maxwell.cluster.jobs.file_transfer import digests_of
+from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatches, SyncBatches
+from maxwell.errors import MaxwellError
 from maxwell.records.exit_causes import Cancellation
-from maxwell.units import format_energy
 
 if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from maxwell.api import models as api
     from maxwell.cluster.http.job_registration import JobRegistration
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.kill import JobKiller
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.rpc.batch_messages import ClusterBatch
 
-_BATCH_KEYS: Final = ("count", "parallel", "start_after")
-"""Settings that apply to a whole batch instead of each job."""
 POLL_INTERVAL_S: Final = 0.5
-"""Interval between checks for killed batches, and between retries."""
-KILL_RETRY_S: Final = 6.0
+"""Interval between checks for killed batches and lost nodes, and between retries."""
+KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
-_TRANSIENT_CODES: Final = ("MX2000", "MX2007", "MX2030", "MX2034")
+WINDOW_MIN: Final = 16
+WINDOW_MAX: Final = 512
+"""Bounds of the waiting rows that the batches share: two for each core in the cluster."""
+SHARES_AHEAD_MAX: Final = 2_000
+"""The number of attempts that all batches together may reserve ahead."""
+FUNDS_RETRIES_PER_S: Final = 50
+COPY_INTERVAL_S: Final = 30.0
+"""Interval at which the next holder is asked to keep the batches' files."""
+COPY_WAIT_S: Final = 5.0
+"""How long a submission waits for the first copy."""
+_TRANSIENT_CODES: Final = ("MX2000", "MX2007", "MX2030", "MX2031", "MX2034")
 """The node is stopping, the cluster is unreachable, or storage is full."""
 
 
 class BatchSubmitter:
-    """Submits and monitors one cluster job for each active index of this node's batches."""
+    """Submits and monitors the jobs of the batches whose accounts this node holds."""
 
     def __init__(
         self,
@@ -59,180 +71,315 @@ class BatchSubmitter:
         self._registration = registration
         self._locator = locator
         self._killer = killer
-        self._tasks: dict[str, asyncio.Task[batch_messages.BatchJobExit]] = {}
-        """The task that follows each active job, by job ID."""
-        self._batches: dict[int, batch_messages.ClusterBatch] = {}
+        self._homes: set[str] = set()
+        """The homes whose batches are loaded; empty if the last sync failed."""
+        self._batches: dict[int, Batch] = {}
+        self._jobs: dict[str, BatchJob] = {}
+        self._exits: dict[BatchJob, BatchJobExit] = {}
+        self._changed: set[Batch] = set()
+        """The batches that may have room for more rows."""
+        self._window = WINDOW_MIN
+        """The number of waiting rows for each batch."""
+        self._polled_ms = 0
+        self._underfunded = 0
+        self._needs_sync = False
         self._wakeup = asyncio.Event()
-        self._funds_lock = asyncio.Lock()
+        member.job_listeners.append(self._on_row)
+        member.retained_ids = self
+
+    def __contains__(self, job_id: object) -> bool:
+        """Returns whether a batch may still have to count a job."""
+        homes = (self._member.name, *self._member.reconciler.metrics.adopted)
+        return job_id in self._jobs or not self._homes.issuperset(homes)
 
     async def submit(self, request: messages.Submit, template: JobRow) -> list[str]:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
         try:
-            return (await self._engine.request(request, messages.SubmitResult)).names
+            names = (await self._engine.request(request, messages.SubmitResult)).names
         finally:
+            self._needs_sync = True
             self._wakeup.set()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._copy_files([template]), COPY_WAIT_S)
+        return names
 
     async def run(self) -> None:
         """Reports exited jobs to the engine and submits the next jobs, until cancelled."""
+        copying = asyncio.create_task(self._keep_copies())
         try:
             while True:
                 self._wakeup.clear()
-                timeout_s = POLL_INTERVAL_S
-                with suppress(MaxwellError):  # The disk is full or the node is stopping.
-                    await self._sync()
-                    timeout_s = POLL_INTERVAL_S if self._batches else None
+                try:
+                    await self.step()
+                except MaxwellError:  # The disk is full, NATS is down or the node is stopping.
+                    self._homes = set()
+                    await asyncio.sleep(POLL_INTERVAL_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(timeout_s):
+                    async with asyncio.timeout(POLL_INTERVAL_S):
                         await self._wakeup.wait()
         finally:
-            while self._tasks:
-                self._tasks.popitem()[1].cancel()
+            copying.cancel()
+            self._homes = set()
+            for batch in list(self._batches.values()):
+                self._drop(batch)
 
-    async def _sync(self) -> None:
-        exits = {id_: task.result() for id_, task in self._tasks.items() if task.done()}
-        request = batch_messages.SyncBatches(list(exits.values()))
-        batches = (await self._engine.request(request, batch_messages.ClusterBatches)).batches
-        for id_ in exits:
-            del self._tasks[id_]
-        self._batches = {batch.number: batch for batch in batches}
-        templates = [msgspec.json.decode(batch.template, type=JobRow) for batch in batches]
-        for batch, template in zip(batches, templates, strict=True):
-            for index in batch.active:
-                if (id_ := _job_id(template, index)) not in self._tasks:
-                    self._tasks[id_] = asyncio.create_task(self._run_job(batch, template, index))
-                    self._tasks[id_].add_done_callback(lambda _: self._wakeup.set())
-        self._member.files.batch_templates = templates
-        self._member.retained_ids = set(self._tasks)
-        if any(batch.cancellation for batch in batches):
-            self._member.wake()
-
-    async def _run_job(
-        self, batch: batch_messages.ClusterBatch, template: JobRow, index: int
-    ) -> batch_messages.BatchJobExit:
-        result = batch_messages.BatchJobExit(batch.name, batch.number, index)
-        row = _job_row(batch.name, template, index)
+    async def _keep_copies(self) -> None:
         while True:
-            await self._member.wait_until(lambda: self._member.is_connected)
-            try:
-                if self._stored(row) is not None:
-                    return replace(result, status=await self._wait(row, batch.number))
-                if self._kill_reason(batch.number) is not None:
-                    return result
-                if await self._register(row, template):
-                    continue
-            except Exception as cause:
-                error = as_job_error(cause)
-                if error.code not in _TRANSIENT_CODES:
-                    reason = f"failed to submit {row.name}: {error.message}"
-                    log(reason)
-                    if error.code == "MX2005":  # Only this job's name is taken.
-                        return result
-                    outcome = "bankrupt" if error.code == "MX1301" else "lost"
-                    return replace(
-                        result, cancellation=Cancellation(outcome, reason, "start_failed")
-                    )
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(COPY_INTERVAL_S)
+            await self._copy_files(self._member.files.batch_templates)
 
-    async def _register(self, row: JobRow, template: JobRow) -> bool:
-        """Adds a job to the cluster store, or returns False if it has to wait for funds."""
-        async with self._funds_lock:
-            if not await self._is_affordable(row, template):
-                return False
-            await self._registration.register(row, is_named=True)
-            await self._member.wait_until(lambda: self._stored(row) is not None)
-        if row.restart != "never":
-            await self._member.files.replicate(row)
-        return True
-
-    async def _is_affordable(self, row: JobRow, template: JobRow) -> bool:
-        """Returns whether the account can fund a job of the batch `template` now.
-
-        Raises:
-            InsufficientEnergy: MX1301 if it cannot, and has no income, and no other job of the
-                batch can refund credits.
-        """
-        unsettled = [
-            self._member.reconciler.with_local_state(job)
-            for job in self._member.jobs.values()
-            if (job.state != "ended" or job.lives or job.grants)
-            and (job.home, job.account) == (row.home, row.account)
-        ]
-        promised = sum(job.funds for job in unsettled if not (job.pid or job.lives or job.grants))
-        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
-        account = next((a for a in listing.accounts if a.name == row.account), None)
-        if account is None or account.balance_credits - promised >= row.funds:
-            return True
-        own = (job for job in unsettled if _is_in_batch(job, template))
-        if account.share_ppm or any(map(self._may_refund, own)):
-            return False
-        raise InsufficientEnergy(
-            f"account {account.name!r} has {format_energy(account.balance_credits)}, but the job "
-            f"requires {format_energy(row.funds)}"
-        )
-
-    def _may_refund(self, job: JobRow) -> bool:
-        """Returns whether an unsettled job can refund credits even if no failed node returns."""
-        if job.state != "ended":
-            return not self._is_over(job)
-        return bool(job.grants) or any(self._locator.is_up(attempt.node) for attempt in job.lives)
-
-    async def _wait(self, row: JobRow, number: int) -> api.Process | None:
-        """Returns a job's final status. Kills the job first if the batch is killed."""
+    async def _copy_files(self, templates: list[JobRow]) -> None:
+        """Keeps the files of queued jobs here and on the node that would take the batches over."""
         member = self._member
-        await member.wait_until(lambda: self._is_over(row) or self._kill_reason(number) is not None)
-        while not self._is_over(row):
-            if (stored := self._stored(row)) is not None:
-                with suppress(MaxwellError):  # The job has just exited, or its node is unreachable.
-                    current = member.reconciler.with_local_state(stored)
-                    await self._killer.kill(current, self._kill_reason(number) or "")
-            await member.wait_until(lambda: self._is_over(row), timeout_s=KILL_RETRY_S)
-        stored = self._stored(row)
-        return None if stored is None else _status_with_total_cost(stored)
+        for digest in {digest for template in templates for digest in digests_of(template)}:
+            with suppress(MaxwellError, OSError):  # The next round retries.
+                await member.files.fetch([digest])
+                if successor := member.reconciler.successor_of(member.name):
+                    await member.files.replicate_to(successor, [digest])
+
+    # Synchronisation with the engine.
+
+    async def step(self) -> None:
+        """Counts the jobs that have exited and takes new indexes, in one transaction."""
+        member = self._member
+        homes = member.billing.homes
+        if is_full := homes != self._homes:
+            self._homes &= homes
+            member.billing.shares.keep_only(homes)
+            for batch in [b for b in self._batches.values() if b.template.home not in homes]:
+                self._drop(batch)
+        if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000 and self._batches:
+            self._poll()
+        exits, wanted = dict(self._exits), {} if is_full else self._wanted()
+        if not (homes and (is_full or exits or wanted or self._needs_sync)):
+            return
+        self._needs_sync = False
+        await self._refund(list(exits))
+        request = SyncBatches(list(exits.values()), wanted, is_full)
+        response = await self._engine.request(request, ClusterBatches)
+        for job in exits:
+            self._forget(job)
+        known = set(self._batches)
+        for state in response.batches:
+            if (state.home or member.name) in homes:
+                self._update(state)
+        listed = {state.number for state in response.batches}
+        ended = [self._batches[n] for n in (known - listed if is_full else known & response.ended)]
+        for batch in ended:
+            self._drop(batch)
+        self._homes = homes
+        if is_full or known != self._batches.keys():
+            member.files.batch_templates = [batch.template for batch in self._batches.values()]
+            self._resize_window()
+        if self._changed:
+            self._wakeup.set()
+        for batch in ended:
+            await member.billing.shares.release_range(batch.template)
+
+    def _poll(self) -> None:
+        """Looks for the changes that no row update announces."""
+        self._polled_ms, self._needs_sync = self._member.now_ms(), True
+        self._resize_window()
+        for job in self._jobs.values():
+            self._check(job)
+
+    def _resize_window(self) -> None:
+        """Divides the window equally. Each batch gets a row, so that none can block the others."""
+        cores = sum(node.cells for node in self._member.reconciler.nodes.values() if node.is_up)
+        queues = sum(bool(batch.state.startable) for batch in self._batches.values())
+        window = max(1, min(max(WINDOW_MIN, 2 * cores), WINDOW_MAX) // max(1, queues))
+        if window > self._window:
+            self._changed.update(self._batches.values())
+        self._window = window
+
+    def _wanted(self) -> dict[int, int]:
+        """Returns `SyncBatches.last_indexes` for the batches that have room for more rows."""
+        changed, self._changed = self._changed, set()
+        freed = {job.batch for job in self._exits}
+        return {
+            batch.state.number: batch.state.last_index + self._window - len(batch.waiting)
+            for batch in changed | freed
+            if (batch.state.startable or batch in freed) and 2 * len(batch.waiting) <= self._window
+        }
+
+    async def _refund(self, exited: list[BatchJob]) -> None:
+        """Refunds unused shares first, so that the balance is final when a batch ends."""
+        billing = self._member.billing
+        await billing.refund([row for job in exited if (row := self._stored(job)) is not None])
+        for batch in {job.batch for job in exited}:
+            if not (batch.state.queued or batch.waiting):
+                await billing.shares.release_range(batch.template)
+
+    def _update(self, state: ClusterBatch) -> None:
+        batch = self._batches.get(state.number)
+        if batch is None:
+            batch = Batch(state, msgspec.json.decode(state.template, type=JobRow))
+            self._batches[state.number] = batch
+        is_cancelled = state.cancellation != batch.state.cancellation
+        batch.state = replace(state, template="", active=[])
+        if state.template:
+            for index in batch.jobs.keys() - state.active:
+                self._forget(batch.jobs[index])
+        for index in state.active:
+            if index not in batch.jobs:
+                job = BatchJob(batch, index, may_exist=bool(state.template))
+                batch.jobs[index] = self._jobs[job.id] = job
+                batch.waiting.add(index)
+                self._check(job)
+        if is_cancelled:
+            self._polled_ms = 0
+        self._changed.add(batch)
+
+    def _forget(self, job: BatchJob) -> None:
+        if job.task is not None:
+            job.task.cancel()
+        del job.batch.jobs[job.index]
+        job.batch.waiting.discard(job.index)
+        self._exits.pop(job, None)
+        if self._jobs.get(job.id) is job:  # A batch that is adopted again has a new number.
+            del self._jobs[job.id]
+
+    def _drop(self, batch: Batch) -> None:
+        for job in list(batch.jobs.values()):
+            self._forget(job)
+        del self._batches[batch.state.number]
+        self._changed.discard(batch)
+
+    # Following jobs.
+
+    def _on_row(self, name: str) -> None:
+        row = self._member.jobs.get(name)
+        if row is not None and (job := self._jobs.get(row.id)) is not None:
+            self._check(job)
+
+    def _check(self, job: BatchJob) -> None:
+        """Acts on the current state of a job's row."""
+        if job in self._exits:
+            return
+        batch, row = job.batch, self._stored(job)
+        if row is None:
+            if job.task is None:
+                self._spawn(job, self._create(job))
+            return
+        job.is_stored = job.is_funded = True
+        if row.state == "waiting":
+            batch.waiting.add(job.index)
+        elif job.index in batch.waiting:
+            batch.waiting.remove(job.index)
+            self._changed.add(batch)
+            self._wakeup.set()
+        if self._is_over(row):
+            self._exit(job, with_cost(process_of(row), row.previous_cost))
+        elif (
+            batch.kill_reason is not None
+            and job.task is None
+            and self._member.now_ms() >= job.kill_at_ms
+        ):
+            job.kill_at_ms = self._member.now_ms() + KILL_RETRY_MS
+            self._spawn(job, self._kill(row, batch.kill_reason))
+
+    def _spawn(self, job: BatchJob, work: Coroutine[None, None, None]) -> None:
+        def clear(_: object) -> None:
+            job.task = None
+
+        job.task = asyncio.create_task(work)
+        job.task.add_done_callback(clear)
+
+    def _exit(
+        self,
+        job: BatchJob,
+        status: api.Process | None = None,
+        cancellation: Cancellation | None = None,
+    ) -> None:
+        state = job.batch.state
+        result = BatchJobExit(state.name, state.number, job.index, status, cancellation)
+        self._exits.setdefault(job, result)
+        job.batch.waiting.discard(job.index)
+        self._wakeup.set()
+
+    async def _kill(self, row: JobRow, reason: str) -> None:
+        with suppress(MaxwellError):  # The job has just exited, or its node is unreachable.
+            await self._killer.kill(self._member.reconciler.with_local_state(row), reason)
 
     def _is_over(self, row: JobRow) -> bool:
-        """Returns whether a job has delivered its results, or is lost and will not restart."""
-        stored = self._stored(row)
-        if stored is None:
-            return self._member.is_connected
-        if stored.state == "ended":
-            nodes = (stored.node, stored.directory_node)
-            return not (stored.folder_at and all(map(self._locator.is_up, nodes)))
-        return stored.restart == "never" and self._locator.is_lost(stored)
+        """Returns whether a job has delivered its results and bills, or is lost for good."""
+        is_up = self._locator.is_up
+        if row.state != "ended":
+            return row.restart == "never" and self._locator.is_lost(row)
+        if any(attempt.used or is_up(attempt.node) for attempt in row.lives):
+            return False
+        return not (row.folder_at and is_up(row.node) and is_up(row.directory_node))
 
-    def _stored(self, row: JobRow) -> JobRow | None:
-        stored = self._member.jobs.get(row.name)
-        return stored if stored is not None and stored.id == row.id else None
+    def _stored(self, job: BatchJob) -> JobRow | None:
+        row = self._member.jobs.get(job.name)
+        return row if row is not None and row.id == job.id else None
 
-    def _kill_reason(self, number: int) -> str | None:
-        cancellation = self._batches[number].cancellation
-        return cancellation.reason if cancellation and cancellation.outcome == "killed" else None
+    # Creating rows.
 
+    async def _create(self, job: BatchJob) -> None:
+        """Finds or creates a job's row. `_poll` tries again if the job has no row and no exit."""
+        holds, home = self._member.billing.holds, job.batch.template.home
+        try:
+            if holds(home):
+                await self._find_or_register(job)
+        except Exception as cause:
+            error = as_job_error(cause)
+            if error.code in _TRANSIENT_CODES or not holds(home):
+                return
+            reason = f"failed to submit {job.name}: {error.message}"
+            log(reason)
+            outcome = "bankrupt" if error.code == INSUFFICIENT_FUNDS else "lost"
+            cancellation = Cancellation(outcome, reason, "start_failed")
+            # MX2005 means that only this job's name is taken.
+            self._exit(job, None, None if error.code == "MX2005" else cancellation)
 
-def _status_with_total_cost(row: JobRow) -> api.Process:
-    """Returns the status of a job's last attempt, with the energy and credits of all attempts."""
-    return with_cost(process_of(row), row.previous_cost)
+    async def _find_or_register(self, job: BatchJob) -> None:
+        member = self._member
+        found = member.jobs.get(job.name)
+        if job.may_exist or job.is_stored:
+            found = await member.load_job(job.name)
+        if found is None or found.id != job.id:
+            if found and not all(one.used or self._locator.is_up(one.node) for one in found.lives):
+                raise name_taken_error(job.name)  # Until that node returns or is removed.
+            if job.is_stored or not (share := await self._fund(job)):
+                self._exit(job)
+                return
+            job.may_exist = True
+            found = await self._registration.register(job.row(share), is_named=True)
+            if found.vm is not None and found.restart != "never":
+                await member.files.replicate(found)
+        self._check(job)
 
+    async def _fund(self, job: BatchJob) -> str:
+        """Waits for a share of a reservation; returns an empty string if the batch is killed.
 
-def _job_id(template: JobRow, index: int) -> str:
-    return hashlib.sha256(f"{template.id}\n{index}".encode()).hexdigest()[:32]
-
-
-def _is_in_batch(job: JobRow, template: JobRow) -> bool:
-    return job.id == _job_id(template, split_member_name(job.name)[1])
-
-
-def _job_row(batch: str, template: JobRow, index: int) -> JobRow:
-    """Returns the row for one index of a batch, as a plain job that older nodes can run."""
-    name = member_name(batch, index)
-    spec = msgspec.json.decode(template.work, type=api.Submission)
-    process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
-    env = cast("dict[str, object]", process.get("env", {}))
-    process["env"] = env | {INDEX_VARIABLE: str(index)}
-    return replace(
-        template,
-        name=name,
-        id=_job_id(template, index),
-        work=msgspec.json.encode(replace(spec, process=process)).decode(),
-        made_at=datetime.now(UTC).isoformat(timespec="seconds"),
-    )
+        Raises:
+            InsufficientEnergy: MX1301 if the account cannot pay, has no income, and no other job of
+                the batch can refund credits.
+        """
+        batch, billing = job.batch, self._member.billing
+        job.is_funded = False
+        async with batch.funds_lock:
+            while batch.kill_reason is None:
+                count = sum(not batch.jobs[index].is_funded for index in batch.waiting)
+                ahead = min(batch.state.queued, SHARES_AHEAD_MAX // len(self._batches))
+                may_refund = any(other.is_funded for other in batch.jobs.values())
+                try:
+                    share = await billing.shares.take(batch.template, count, ahead)
+                except MaxwellError as error:
+                    account = self._member.reconciler.account_of(batch.template)
+                    is_short = error.code == INSUFFICIENT_FUNDS
+                    if not (is_short and (may_refund or await billing.has_income(account))):
+                        raise
+                else:
+                    job.is_funded = True
+                    return share
+                self._underfunded += 1
+                try:
+                    await asyncio.sleep(
+                        max(POLL_INTERVAL_S, self._underfunded / FUNDS_RETRIES_PER_S)
+                    )
+                finally:
+                    self._underfunded -= 1
+        return ""

@@ -44,12 +44,13 @@ class JobFunding:
                 unreachable.
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
-        if row.home != self._member.name:
-            return await self._post_to_peer(row.home, f"{row.name}/fund", TopUp("", credits))
+        if (holder := self._member.reconciler.holder_of(row.home)) != self._member.name:
+            return await self._post_to_peer(holder, f"{row.name}/fund", TopUp("", credits))
         row = await self.require_running(row)
-        if row.node == row.home:
+        if row.node == row.home == holder:
             return await self._credit_local(row.name, credits)
-        top_up = TopUp(await self._member.billing.reserve(row.account, credits), credits)
+        account = self._member.reconciler.account_of(row)
+        top_up = TopUp(await self._member.billing.reserve(account, credits), credits)
 
         async def is_unused() -> bool:
             return self._has_attempt_ended(row)

@@ -10,6 +10,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
+from maxwell.cluster.jobs.bill_delivery import BILL_PATH, SETTLE_PATH
 from maxwell.cluster.jobs.file_transfer import (
     FILES_PATH,
     IMAGES_PATH,
@@ -23,7 +24,7 @@ from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, 
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant
+from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, Settle
 from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
@@ -59,7 +60,8 @@ class PeerHandlers:
     def routes(self) -> list[Route]:
         """The peer-only routes, served in addition to the client API."""
         return [
-            Route("/v1/cluster/bills", self.pay, methods=["POST"]),
+            Route(BILL_PATH, self.pay, methods=["POST"]),
+            Route(SETTLE_PATH, self.settle, methods=["POST"]),
             Route(EXTEND_PATH, self.extend_reservation, methods=["POST"]),
             Route(PAY_PATH, self.pay_results, methods=["POST"]),
             Route(VERIFY_PATH, self.verify_results, methods=["POST"]),
@@ -82,6 +84,12 @@ class PeerHandlers:
     async def pay(self, request: Request) -> Response:
         """Pays a peer for running a job that was submitted to this node."""
         await self._member.billing.pay(await read_json_body(request, Bill))
+        return Response(status_code=204)
+
+    async def settle(self, request: Request) -> Response:
+        """Pays a peer's bills from the accounts of a home node, if this node holds them."""
+        settlement = await read_json_body(request, Settle)
+        await self._member.billing.pay(*settlement.bills, home=settlement.home)
         return Response(status_code=204)
 
     async def extend_reservation(self, request: Request) -> Response:

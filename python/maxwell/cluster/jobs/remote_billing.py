@@ -1,50 +1,84 @@
 """Billing for jobs that run on a node other than their home node, which holds the paying account.
 
 Credits represent one node's energy and never leave that node. The executing node funds a job like
-any local process. The home node reserves the same amount in a grant beforehand, and deducts the
-actual cost exactly once when the attempt ends.
+any local process. The node that holds the account reserves the same amount beforehand, and deducts
+the actual cost exactly once when the attempt ends.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.assignment import TOO_HOT
-from maxwell.cluster.core.discounts import discount_credits
-from maxwell.daemon.rpc import batch_messages, messages
-from maxwell.daemon.rpc.batch_messages import Bill, Reserve, Settle, Shares
-from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
+from maxwell.cluster.core.job_status import process_of
+from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
+from maxwell.cluster.jobs.reservation_client import ReservationClient
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import Shares
+from maxwell.errors import MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 
     from maxwell.cluster.core.actions import Amendment
-    from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant
 
 POLL_INTERVAL_S: Final = 1.0
+WRITE_TIMEOUT_S: Final = 10.0
+AMPLE_FUNDS: Final = 10
+"""A job starting on its home node keeps its share if the balance is this many times its funds."""
 
 
 class RemoteBilling:
-    """Reserves credits for jobs that run on peers, and exchanges bills with those peers."""
+    """Keeps credits reserved for the jobs of the accounts that this node holds, and pays for them.
+
+    Attributes:
+        shares: reserves and settles credits in the engine.
+    """
 
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
-        self._next_grants: dict[str, str] = {}
-        """The credit reservation ID for each job's next attempt, by job ID.
+        self.shares: Final = ReservationClient(member, engine)
+        self._sender = BillSender(member, engine)
+        self._next_grants: dict[str, tuple[str, str]] = {}
+        """The home and the share of each job's next attempt, by job ID.
 
         This copy is used if JetStream loses the one in the job's row.
         """
         self._held: dict[str, Callable[[], Awaitable[bool]]] = {}
-        """The conditions passed to `release_when`, by reservation ID."""
+        """The conditions passed to `release_when`, by share."""
+        self._long_running: set[str] = set()
+        """The IDs of the jobs that were already running at the previous poll."""
+        self._starting: set[str] = set()
+        self._urgent: set[str] = set()
+        """The names of the jobs that cannot wait for the next poll."""
+        self._wakeup = asyncio.Event()
+        member.job_listeners.append(self._on_row)
+
+    def holds(self, home: str) -> bool:
+        """Returns whether this node has a lease, and a home's accounts and jobs."""
+        member = self._member
+        has_lease = member.reconciler.has_lease(member.now_ms())
+        return has_lease and self._has_accounts(home) and member.has_jobs_of(home)
+
+    def _has_accounts(self, home: str) -> bool:
+        return self._member.reconciler.holder_of(home) == self._member.name
+
+    @property
+    def homes(self) -> set[str]:
+        """The homes for which `holds` is true."""
+        adopted = self._member.reconciler.metrics.adopted
+        return set(filter(self.holds, (self._member.name, *adopted)))
 
     async def check_account(self, account: str) -> None:
         """Checks that an account exists on this node.
@@ -76,22 +110,26 @@ class RemoteBilling:
             for item in listing.accounts
         )
 
+    async def has_income(self, account: str) -> bool:
+        """Returns whether an account on this node receives a share of the node's power."""
+        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
+        return any(item.name == account and item.share_ppm for item in listing.accounts)
+
     async def reserve(self, account: str, credits: int) -> str:
-        """Reserves energy for one run of a job on another node, and returns the grant ID.
+        """Reserves energy for one run of a job on another node, and returns the share's ID.
 
         Raises:
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
-        (share,) = (await self._engine.request(Reserve(account, credits), Shares)).credits
-        return share
+        return await self.shares.reserve(account, credits)
 
-    async def extend(self, request: batch_messages.ExtendGrant) -> int:
+    async def extend(self, request: ExtendGrant) -> int:
         """Extends a reservation, and returns its total credits, or 0 if it has ended."""
         return sum((await self._engine.request(request, Shares)).credits.values())
 
     async def release(self, grant: str) -> None:
         """Refunds an unused reservation."""
-        await self.pay(Bill(grant, 0))
+        await self.shares.release([grant])
 
     def release_when(self, grant: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
         """Refunds a reservation once no peer can spend it, unless a bill has settled it by then.
@@ -101,121 +139,206 @@ class RemoteBilling:
         """
         self._held[grant] = is_unused
 
-    async def pay(self, bill: Bill) -> None:
-        """Pays a peer's bill. Idempotent."""
-        await self._engine.request(
-            Settle([bill]), Shares
+    async def pay(self, *bills: Bill, home: str = "") -> None:
+        """Pays bills from the accounts of `home`, by default this node's. Idempotent.
+
+        Raises:
+            NodeError: MX2031 if this node does not hold those accounts.
+        """
+        name = self._member.name
+        if not self._has_accounts(home := home or name):
+            raise NodeError(f"node {name} does not hold the accounts of {home}", code="MX2031")
+        await self.shares.settle(home, list(bills))
+
+    # Attempts on this node.
+
+    @asynccontextmanager
+    async def funding(self, row: JobRow) -> AsyncGenerator[None]:
+        """Keeps a job's funds available while the job starts on its home node.
+
+        There, the account pays directly. If it is short, the job's share is refunded first.
+        """
+        if row.home != self._member.name:
+            yield
+            return
+        funds = Counter({row.account: row.funds})
+        self.shares.starting_credits += funds
+        self._starting.add(row.id)
+        try:
+            if row.grants:
+                self._next_grants.setdefault(row.id, (row.home, row.grants[0]))
+                balance = await self.balance(row.account)
+                if balance < AMPLE_FUNDS * self.shares.starting_credits[row.account]:
+                    await self._take_back(row)
+            yield
+        finally:
+            self._starting.discard(row.id)
+            self.shares.starting_credits -= funds
+
+    async def _take_back(self, row: JobRow) -> None:
+        """Removes the shares from the row of a job that this node has claimed, and refunds them."""
+        member = self._member
+
+        def is_removed() -> bool:
+            now = member.jobs.get(row.name, row)
+            return (now.id, now.fence, now.grants) == (row.id, row.fence, ())
+
+        member.reconciler.amend(
+            row.name, row.id, lambda now: replace(now, grants=()) if now.fence == row.fence else now
         )
+        member.wake()
+        if not await member.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S):
+            raise NodeError(f"cluster request timed out: {row.name!r} has no funds", code="MX2030")
+        self._next_grants.pop(row.id, None)
+        await self.shares.release(row.grants)
 
     async def bill(self, row: JobRow, pid: int) -> None:
-        """Bills a job's home node for a finished attempt. `poll` retries failures."""
+        """Bills a finished attempt. `poll` retries failures."""
         for attempt in row.lives:
             if attempt.fence == row.fence:
-                await self._send(row, attempt, pid)
+                await self._sender.send(row, attempt, pid)
+        if len(row.grants) == 1 and self._next_grants.get(row.id) == (row.home, row.grants[0]):
+            # This node remembers the share, so the final write can already drop it.
+            self._member.reconciler.amend(row.name, row.id, _without_unused_grants)
 
-    async def _send(self, row: JobRow, attempt: RemoteAttempt, pid: int) -> None:
-        used = (await self._engine.request(messages.GetUsage(pid), messages.UsageResult)).used
-        used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
-        credits = used.paid_credits
-        credits -= discount_credits(used.energy_uj, credits, attempt.discount_ppm)
-        relay, parts = self._member.relay, [(attempt.grant, row.funds)]
-        parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
-        # The first part includes automatic top-ups and model calls.
-        parts[0] = (
-            attempt.grant,
-            max(row.funds, credits - sum(top_up.credits for top_up in attempt.gifts)),
-        )
-        try:
-            for grant, reserved in parts:  # Retries split identically, so each part is paid once.
-                part = min(credits, reserved)
-                credits -= part
-                body = msgspec.json.encode(
-                    Bill(grant, part, used if grant == attempt.grant else None)
-                )
-                await relay.request(row.home, "POST", "/v1/cluster/bills", body, timeout_s=5)
-        except MaxwellError:
+    # The jobs of the accounts that this node holds.
+
+    def _on_row(self, name: str) -> None:
+        row = self._member.jobs.get(name)
+        if row is None:
             return
-        self._member.reconciler.amend(row.name, row.id, _remove_attempt(attempt))
+        has_refund = row.state == "ended" and (row.grants or row.id in self._next_grants)
+        is_unfunded = row.state == "waiting" and not row.grants
+        if (has_refund and not row.batch) or is_unfunded or any(one.used for one in row.lives):
+            self._urgent.add(name)
+            self._wakeup.set()
 
     async def run(self) -> None:
-        """Periodically retries unpaid bills and maintains reservations."""
+        """Retries unpaid bills and maintains reservations."""
+        loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            poll_at_s = loop.time() + POLL_INTERVAL_S
+            while loop.time() < poll_at_s:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(poll_at_s):
+                        await self._wakeup.wait()
+                self._wakeup.clear()
+                names, self._urgent = self._urgent, set()
+                await self._maintain_all(filter(None, map(self._member.jobs.get, names)))
             with suppress(MaxwellError):  # The disk is full or the node is stopping.
                 await self.poll()
 
     async def poll(self) -> None:
         """Runs one pass of the billing loop."""
-        await self._bill_overdue()
-        for row in list(self._member.jobs.values()):
-            if row.home == self._member.name:
-                with suppress(InsufficientEnergy):  # The next pass retries this job.
-                    await self._maintain_reservation(row)
+        reconciler, homes = self._member.reconciler, self.homes
+        self.shares.keep_only(homes)
+        await self._maintain_all(reconciler.unsettled.values())
+        self._long_running = {r.id for r in reconciler.unsettled.values() if r.state == "running"}
+        await self._sender.send_overdue()
         await self._release_abandoned()
+        for home in filter(self.holds, homes):
+            pending = [*self._held, *(share for _, share in self._next_grants.values())]
+            await self.shares.sweep(home, pending)
 
     async def _release_abandoned(self) -> None:
         """Refunds reservations that no job's row refers to."""
         # A new job replaces the row of a finished job with the same name.
-        for job in self._next_grants.keys() - {r.id for r in self._member.reconciler.jobs.values()}:
-            await self.release(self._next_grants[job])
-            del self._next_grants[job]
+        gone = self._next_grants.keys() - {r.id for r in self._member.reconciler.unsettled.values()}
+        unused = [self._next_grants.pop(job) for job in gone]
+        await self.shares.release([share for home, share in unused if self.holds(home)])
         for grant, is_unused in list(self._held.items()):
             if await is_unused():
                 await self.release(grant)
                 del self._held[grant]
 
-    async def _bill_overdue(self) -> None:
-        """Sends the outstanding bills for job attempts that ended on this node.
+    async def _maintain_all(self, rows: Iterable[JobRow]) -> None:
+        """Works on the rows concurrently, so that their requests share transactions."""
+        homes = self.homes
+        if due := [row.name for row in rows if row.home in homes and self._is_due(row)]:
+            await asyncio.gather(*map(self._maintain, due))
+            self._member.wake()
 
-        A bill is outstanding if the exit was not observed or the paying node was unreachable.
-        """
-        attempts = self._member.reconciler.attempts
-        overdue = [
-            (row, attempt)
-            for row in self._member.jobs.values()
-            for attempt in row.lives
-            if attempt.node == self._member.name
-            and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
-            and (row.name not in attempts or attempts[row.name].fence != attempt.fence)
-        ]
-        if not overdue:
-            return
-        listing = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
-        processes = {process.pid: process for process in listing.processes}
-        for row, attempt in overdue:
-            process = processes.get(attempt.pid)
-            if process is None or process.outcome is not None:
-                await self._send(row, attempt, attempt.pid)
-
-    async def _maintain_reservation(self, row: JobRow) -> None:
-        """Reserves credits for a job's next attempt, or refunds them once the job has ended."""
-        reconciler = self._member.reconciler
-        next_grant = self._next_grants.get(row.id, "")
-        used = {attempt.grant for attempt in row.lives}
+    def _is_due(self, row: JobRow) -> bool:
+        if any(attempt.used or self._is_removed(attempt.node) for attempt in row.lives):
+            return True
         if row.state == "ended":
-            for grant in {next_grant, *row.grants} - {"", *used}:
-                await self.release(grant)
+            return bool(row.grants) or row.id in self._next_grants
+        if row.grants:
+            is_known = self._next_grants.get(row.id) == (row.home, row.grants[0])
+            return self._is_stranded(row) or not (is_known or (row.batch and not row.fence))
+        return self._is_stranded(row) or self._needs_reservation(row)
+
+    def _is_removed(self, name: str) -> bool:
+        node = self._member.reconciler.nodes.get(name)
+        return node is not None and node.is_removed
+
+    def _is_stranded(self, row: JobRow) -> bool:
+        is_claimed = row.state in ("reserved", "running")
+        return is_claimed and row.restart == "never" and self._is_removed(row.node)
+
+    async def _maintain(self, name: str) -> None:
+        reconciler = self._member.reconciler
+        if (row := self._member.jobs.get(name)) is None:
+            return
+        with suppress(MaxwellError):  # The next pass retries this job.
+            if self._is_stranded(row):
+                reconciler.amend(name, row.id, _as_lost(row.fence))
+            elif row.state == "ended":
+                await self.refund([row])
+            elif row.id not in self._starting:
+                await self._reserve_next(row)
+        for attempt in row.lives:
+            # The cost of an attempt that a removed node never reported is unknown, and waived.
+            if attempt.used or self._is_removed(attempt.node):
+                with suppress(MaxwellError):
+                    await self.pay(*bills_of(row, attempt), home=row.home)
+                    reconciler.amend(name, row.id, without_attempt(attempt))
+
+    async def refund(self, rows: list[JobRow]) -> None:
+        """Refunds the unused shares of those jobs that have ended."""
+        rows, unused = [row for row in rows if row.state == "ended"], set[str]()
+        for row in rows:
+            _, share = self._next_grants.get(row.id, ("", ""))
+            unused |= {share, *row.grants} - {"", *(attempt.grant for attempt in row.lives)}
+        await self.shares.release(unused)
+        for row in rows:
             self._next_grants.pop(row.id, None)
             if row.grants:
-                reconciler.amend(row.name, row.id, lambda row: replace(row, grants=()))
-        elif row.grants:
-            if next_grant not in {"", *row.grants, *used}:
-                # An attempt that failed to start may have returned its reservation first.
-                await self.release(next_grant)
-            self._next_grants[row.id] = row.grants[0]
-        elif self._needs_reservation(row):
-            if not next_grant or next_grant in used or not await self._is_open(next_grant):
-                next_grant = self._next_grants[row.id] = await self.reserve(row.account, row.funds)
-            reconciler.amend(row.name, row.id, _add_grant(next_grant, row.fence))
+                self._member.reconciler.amend(row.name, row.id, _without_unused_grants)
 
-    async def _is_open(self, grant: str) -> bool:
-        """Returns whether a reservation is unsettled. Rows can be older than the latest bill."""
-        request = batch_messages.ExtendGrant(grant, 0, 0)
-        return bool((await self._engine.request(request, Shares)).credits)
+    async def _reserve_next(self, row: JobRow) -> None:
+        """Keeps one share reserved for a job's next attempt, if it needs one."""
+        reconciler = self._member.reconciler
+        _, share = self._next_grants.get(row.id, ("", ""))
+        used = {attempt.grant for attempt in row.lives}
+        if row.grants:
+            if share not in {"", *row.grants, *used}:
+                # An attempt that failed to start may have returned its reservation first.
+                await self.release(share)
+            self._next_grants[row.id] = (row.home, row.grants[0])
+        elif self._needs_reservation(row):
+            if not share or share in used or not await self.shares.is_open(share):
+                share = await self.reserve(reconciler.account_of(row), row.funds)
+                self._next_grants[row.id] = (row.home, share)
+            reconciler.amend(row.name, row.id, self._add_grant(share, row.fence))
+
+    def _add_grant(self, share: str, fence: int) -> Amendment:
+        def change(row: JobRow) -> JobRow:
+            # An attempt after `fence` may have spent the share, or another holder refunded it.
+            is_valid = row.fence == fence and row.state != "ended" and self.holds(row.home)
+            return replace(row, grants=(share,)) if is_valid and not row.grants else row
+
+        return change
 
     def _needs_reservation(self, row: JobRow) -> bool:
         """Returns whether a job may soon need credits on another node."""
-        if row.state == "waiting" or row.restart != "never":
+        if row.state == "waiting":
+            return True
+        if row.batch and row.id not in self._long_running:
+            return False  # Saves two row writes for each short job.
+        if row.state == "reserved" and row.node == row.home:
+            return False  # The current attempt gets its funds first.
+        if row.restart != "never":
             return True
         if row.vm is None or not row.vm.is_implicit:
             return row.is_movable
@@ -224,16 +347,17 @@ class RemoteBilling:
         return node is not None and (node.state == "draining" or node.heat in TOO_HOT)
 
 
-def _remove_attempt(attempt: RemoteAttempt) -> Amendment:
+def _without_unused_grants(row: JobRow) -> JobRow:
+    return replace(row, grants=()) if row.state == "ended" else row
+
+
+def _as_lost(fence: int) -> Amendment:
     def change(row: JobRow) -> JobRow:
-        return replace(row, lives=tuple(one for one in row.lives if one.fence != attempt.fence))
-
-    return change
-
-
-def _add_grant(grant: str, fence: int) -> Amendment:
-    def change(row: JobRow) -> JobRow:
-        # An attempt after `fence` may have spent the reservation.
-        return row if row.grants or row.fence != fence else replace(row, grants=(grant,))
+        if row.fence != fence or row.state not in ("reserved", "running"):
+            return row
+        # Readers of the record add the cost of a VM's earlier attempts.
+        status = replace(process_of(replace(row, vm=None)), state="dead", outcome="lost")
+        status = replace(status, cause="node_lost", reason=f"node {row.node} was removed")
+        return replace(row, state="ended", ending=msgspec.json.encode(status).decode())
 
     return change

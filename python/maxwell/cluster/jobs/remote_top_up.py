@@ -109,7 +109,8 @@ class RemoteTopUps:
         return max(reserved, await self._request(row, request))
 
     async def _request(self, row: JobRow, request: batch_messages.ExtendGrant) -> int:
+        holder = self._member.reconciler.holder_of(row.home)
         response = await self._member.relay.request(
-            row.home, "POST", EXTEND_PATH, msgspec.json.encode(request), timeout_s=TIMEOUT_S
+            holder, "POST", EXTEND_PATH, msgspec.json.encode(request), timeout_s=TIMEOUT_S
         )
         return int(response.body)

@@ -84,21 +84,28 @@ class BatchJobExit(msgspec.Struct, frozen=True):
 
 
 class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
-    """Reports which cluster-scheduled batch jobs exited, and requests those that are active.
-
-    The request is idempotent.
-    """
+    """Counts the cluster jobs that have exited, and takes indexes from the queues. Idempotent."""
 
     exits: list[BatchJobExit]
+    last_indexes: dict[int, int] = {}
+    """The index up to which jobs should leave the queue if they may, by batch number."""
+    is_full: bool = False
+    """Whether to list every batch in full, instead of the changes since the previous response."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
-    """A batch whose jobs may run on any node, with the indexes of its active jobs."""
+    """The state of a batch whose jobs may run on any node."""
 
     name: str
     number: int
+    home: str
     template: str
+    """Empty if an earlier response had it. `active` then lists only the new indexes."""
     active: list[int]
+    last_index: int
+    queued: int
+    startable: bool
+    """Whether the next job may leave the queue now."""
     cancellation: Cancellation | None
 
 
@@ -106,3 +113,5 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     """The response to `SyncBatches`."""
 
     batches: list[ClusterBatch]
+    ended: set[int]
+    """The numbers of the batches that have finished or left this node."""

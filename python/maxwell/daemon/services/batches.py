@@ -48,6 +48,8 @@ class _Batch:
     cursor: BatchCursor
     admitted: PreparedWorkload | None = None
     """None while the module is recompiled after a daemon restart."""
+    synced: batch_messages.ClusterBatch | None = None
+    """The state that `sync` last reported, without the template and the indexes."""
 
     @property
     def config(self) -> ProcessConfig:
@@ -56,7 +58,7 @@ class _Batch:
     @property
     def home(self) -> str:
         """The node from which the batch was adopted, or an empty string."""
-        return self.config.account.partition("@")[2]
+        return self.config.account.partition("@")[2] if self.template.cluster_job else ""
 
     @property
     def has_queued(self) -> bool:
@@ -110,6 +112,10 @@ class BatchManager:
         }
         self.finished = {status.name: status for status in persistent.batch_results.load().values()}
         self.needs_poll = False
+        self._unsynced: dict[int, _Batch] = {}
+        """The cluster batches that have changed since the last `sync`, or have a start delay."""
+        self._synced: dict[int, _Batch] = {}
+        self._ended: set[int] = set()
         self._quiesce_deadline_s: float | None = None
 
     # Queries.
@@ -242,6 +248,8 @@ class BatchManager:
     def _save(self, batch: _Batch) -> None:
         """Stages a batch's cursor, or its final status if no jobs remain."""
         if batch.has_queued or batch.cursor.active:
+            if batch.template.cluster_job:
+                self._unsynced[batch.number] = batch
             self._persistent.batch_cursors[batch.number] = batch.cursor
         else:
             self._finish(batch, batch.status)
@@ -254,6 +262,9 @@ class BatchManager:
 
     def _remove(self, batch: _Batch) -> None:
         del self._batches[batch.config.name]
+        self._unsynced.pop(batch.number, None)
+        if self._synced.pop(batch.number, None):
+            self._ended.add(batch.number)
         del self._persistent.batches[batch.number], self._persistent.batch_cursors[batch.number]
 
     def _retain(self, status: api.Process) -> None:
@@ -273,7 +284,7 @@ class BatchManager:
         self.forget(name)
         batch = self._batches.get(name)
         if batch is not None and batch.template.submitted_s == template.submitted_s:
-            batch.cursor = cursor  # Clients that wait for the batch follow its number.
+            batch.cursor, batch.synced = cursor, None  # Waiting clients follow its number.
             self._save(batch)
         elif batch is not None:
             # Another batch took the name while the home node was down.
@@ -289,7 +300,10 @@ class BatchManager:
         if batch is None:
             self.forget(status.name)
             self._retain(replace(status, pid=self._engine.processes.new_pid()))
-        elif (batch.config.account, batch.status.submitted_at) == (status.account, status.submitted_at):
+        elif (batch.config.account, batch.status.submitted_at) == (
+            status.account,
+            status.submitted_at,
+        ):
             self._finish(batch, replace(status, pid=batch.number))
 
     def drop(self, name: str) -> None:
@@ -307,6 +321,8 @@ class BatchManager:
         self.needs_poll, starts = False, 0
         if not is_writable:
             return
+        if len(self._synced) == len(self._batches):
+            return  # The cluster runs them all.
         for batch in list(self._batches.values()):
             while not batch.template.cluster_job and self._is_due(batch) and self._start(batch):
                 starts += 1
@@ -320,14 +336,15 @@ class BatchManager:
         """Returns whether the next job may start. Cancels a batch whose grant has ended."""
         if not (batch.has_queued and batch.has_free_slot) or self._quiesce_deadline_s is not None:
             return False
-        config, grants, now_s = batch.config, self._engine.economy.ledger.grants, time.time()
+        config, grants = batch.config, self._engine.economy.ledger.grants
+        now_s = self._persistent.clock.now_s()
         if config.account in grants and (why := grants.invalid_reason(config.account, now_s)):
             # GrantManager kills the active jobs. A second kill would end their grace period.
             batch.cursor.cancellation = Cancellation("killed", f"its grant {why}", "grant_ended")
             self._save(batch)
             return False
         delay_s = config.start_after_ns / NS_PER_S
-        return not delay_s or now_s >= batch.template.submitted_s + delay_s
+        return not delay_s or time.time() >= batch.template.submitted_s + delay_s
 
     def _take_index(self, batch: _Batch) -> None:
         batch.cursor.last_index += 1
@@ -396,7 +413,7 @@ class BatchManager:
             self._save(batch)
 
     def sync(self, request: batch_messages.SyncBatches) -> batch_messages.ClusterBatches:
-        """Records the exits of cluster jobs, refills their slots and returns the active jobs."""
+        """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
         for job in request.exits:
             batch = self._batches.get(job.batch)
             if batch and batch.number == job.number and job.index in batch.cursor.active:
@@ -406,19 +423,36 @@ class BatchManager:
                 batch.cursor.finish(job.index, job.status)
                 batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
                 self._save(batch)
-        for batch in list(self._batches.values()):
-            while batch.template.cluster_job and self._is_due(batch):
+        for number, last_index in request.last_indexes.items():
+            batch = self._synced.get(number)
+            while batch and batch.cursor.last_index < last_index and self._is_due(batch):
                 self._take_index(batch)
-        return batch_messages.ClusterBatches(
-            [
-                batch_messages.ClusterBatch(
-                    name,
-                    b.number,
-                    b.template.cluster_job,
-                    sorted(b.cursor.active),
-                    b.cursor.cancellation,
-                )
-                for name, b in self._batches.items()
-                if b.template.cluster_job
-            ]
+        if request.is_full:
+            self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}
+            for batch in self._unsynced.values():
+                batch.synced = None
+        changes = [state for b in list(self._unsynced.values()) if (state := self._report(b))]
+        ended, self._ended = self._ended, set()
+        return batch_messages.ClusterBatches(changes, ended)
+
+    def _report(self, batch: _Batch) -> batch_messages.ClusterBatch | None:
+        """Returns a cluster batch's state, unless the previous report is still correct."""
+        cursor, before = batch.cursor, batch.synced
+        state = batch.synced = batch_messages.ClusterBatch(
+            name=batch.config.name,
+            number=batch.number,
+            home=batch.home,
+            template="",
+            active=[],
+            last_index=cursor.last_index,
+            queued=batch.config.count - cursor.last_index if batch.has_queued else 0,
+            startable=self._is_due(batch),
+            cancellation=cursor.cancellation,
         )
+        self._synced[batch.number] = batch
+        if state.startable or not (batch.has_queued and batch.has_free_slot):
+            self._unsynced.pop(batch.number, None)
+        if before is None:
+            return replace(state, template=batch.template.cluster_job, active=sorted(cursor.active))
+        taken = list(range(before.last_index + 1, cursor.last_index + 1))
+        return None if state == before else replace(state, active=taken)

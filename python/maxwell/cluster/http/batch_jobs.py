@@ -1,0 +1,79 @@
+"""The submitter's view of a batch, and the rows of its jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.config.batches import INDEX_VARIABLE, member_name
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.daemon.rpc.batch_messages import ClusterBatch
+
+_BATCH_KEYS: Final = ("count", "parallel", "start_after")
+"""Settings that apply to a whole batch instead of each job."""
+
+
+@dataclass(eq=False)
+class Batch:
+    """An unfinished batch, with its state in the engine as of the last sync."""
+
+    state: ClusterBatch
+    template: JobRow
+    jobs: dict[int, BatchJob] = field(default_factory=dict[int, "BatchJob"])
+    """The jobs that have left the queue and have not been counted, by index."""
+    waiting: set[int] = field(default_factory=set[int])
+    """The indexes of the jobs that no node has claimed."""
+    funds_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Makes the jobs get their funds in order."""
+
+    @property
+    def kill_reason(self) -> str | None:
+        """Why the batch was killed, if it was."""
+        cancellation = self.state.cancellation
+        return cancellation.reason if cancellation and cancellation.outcome == "killed" else None
+
+
+class BatchJob:
+    """One index of a batch. Every node derives the same name and ID for it.
+
+    Attributes:
+        may_exist: whether an earlier try, process or holder may have created its row.
+        is_stored: whether its row has been seen, so that it must not be created again.
+        is_funded: whether it may hold credits.
+        task: creates its row or kills it.
+    """
+
+    def __init__(self, batch: Batch, index: int, *, may_exist: bool) -> None:
+        self.batch: Final = batch
+        self.index: Final = index
+        self.name: Final = member_name(batch.state.name.partition("@")[0], index)
+        self.id: Final = hashlib.sha256(f"{batch.template.id}\n{index}".encode()).hexdigest()[:32]
+        self.may_exist = self.is_funded = may_exist
+        self.is_stored = False
+        self.task: asyncio.Task[None] | None = None
+        self.kill_at_ms = 0
+
+    def row(self, share: str) -> JobRow:
+        """Returns the job's first row, as a plain job that older nodes can run."""
+        spec = msgspec.json.decode(self.batch.template.work, type=api.Submission)
+        process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
+        env = cast("dict[str, object]", process.get("env", {}))
+        process["env"] = env | {INDEX_VARIABLE: str(self.index)}
+        return replace(
+            self.batch.template,
+            name=self.name,
+            id=self.id,
+            batch=self.batch.state.name,
+            grants=(share,),
+            work=msgspec.json.encode(replace(spec, process=process)).decode(),
+            made_at=datetime.now(UTC).isoformat(timespec="seconds"),
+        )

@@ -1,0 +1,131 @@
+"""Sends the bills of attempts that ran on this node to the node that holds the paying account.
+
+A bill that cannot be delivered is stored in the job's row, where the holder finds it later, even if
+this node is gone by then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import Used
+from maxwell.cluster.core.discounts import discount_credits
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import Bill, Settle
+from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.coalescer import Coalescer
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.actions import Amendment
+    from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+
+SETTLE_PATH: Final = "/v1/cluster/settlements"
+BILL_PATH: Final = "/v1/cluster/bills"
+"""Takes one bill for the receiver's own accounts. Nodes before `QUEUE_SCHEMA` know only this."""
+TIMEOUT_S: Final = 5.0
+
+
+class BillSender:
+    """Bills the attempts that this node ran for other nodes' accounts."""
+
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+        self._member = member
+        self._engine = engine
+        self._outbox = Coalescer(self._post)
+
+    async def send(self, row: JobRow, attempt: RemoteAttempt, pid: int) -> None:
+        """Bills a finished attempt, and queues the outcome for the row's next write."""
+        if not attempt.used:
+            usage = await self._engine.request(messages.GetUsage(pid), messages.UsageResult)
+            attempt = replace(attempt, used=usage.used.counters)
+        try:
+            await self._outbox.add(row.home, bills_of(row, attempt))
+        except MaxwellError:
+            change = _with_usage(attempt)
+        else:
+            change = without_attempt(attempt)
+        self._member.reconciler.amend(row.name, row.id, change)
+
+    async def send_overdue(self) -> None:
+        """Bills the attempts whose exit was not observed, or whose older home was unreachable."""
+        reconciler = self._member.reconciler
+        attempts = reconciler.attempts
+        overdue = [
+            (row, attempt)
+            for row in reconciler.unsettled.values()
+            for attempt in row.lives
+            if attempt.node == self._member.name
+            and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
+            and (row.name not in attempts or attempts[row.name].fence != attempt.fence)
+            and not (attempt.used and self._is_upgraded(row.home))
+        ]
+        if not overdue or reconciler.has_name_conflict:
+            return
+        listing = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
+        # A node that has lost its state uses the same process IDs for other jobs.
+        processes = {(process.name, process.pid): process for process in listing.processes}
+        await asyncio.gather(
+            *(
+                self.send(row, attempt, 0 if process is None else process.pid)
+                for row, attempt in overdue
+                if (process := processes.get((row.name, attempt.pid))) is None or process.outcome
+            )
+        )
+
+    def _is_upgraded(self, name: str) -> bool:
+        node = self._member.reconciler.nodes.get(name)
+        return node is not None and node.schema_max >= QUEUE_SCHEMA
+
+    async def _post(self, home: str, bills: list[Bill]) -> None:
+        holder = self._member.reconciler.holder_of(home)
+        if not self._is_upgraded(holder):
+            path, bodies = BILL_PATH, bills
+        elif self._member.reconciler.nodes[holder].is_up:
+            path, bodies = SETTLE_PATH, [Settle(bills, home)]
+        else:
+            raise NodeError(f"node {holder} is down", code="MX2031")
+        for body in map(msgspec.json.encode, bodies):
+            await self._member.relay.request(holder, "POST", path, body, timeout_s=TIMEOUT_S)
+
+
+def bills_of(row: JobRow, attempt: RemoteAttempt) -> list[Bill]:
+    """Splits an attempt's cost over its shares. Retries split identically, so each is paid once."""
+    used = Used()
+    used.add(attempt.used or used.counters)
+    used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
+    left = used.paid_credits
+    left -= discount_credits(used.energy_uj, left, attempt.discount_ppm)
+    # The first part includes automatic top-ups and model calls.
+    first = max(row.funds, left - sum(top_up.credits for top_up in attempt.gifts))
+    bills = [Bill(attempt.grant, min(left, first), used)]
+    for top_up in attempt.gifts:
+        left -= bills[-1].credits
+        bills.append(Bill(top_up.grant, min(left, top_up.credits)))
+    return bills
+
+
+def without_attempt(attempt: RemoteAttempt) -> Amendment:
+    """Returns the change that removes a paid attempt from its job's row."""
+
+    def change(row: JobRow) -> JobRow:
+        return replace(row, lives=tuple(one for one in row.lives if one.fence != attempt.fence))
+
+    return change
+
+
+def _with_usage(attempt: RemoteAttempt) -> Amendment:
+    def change(row: JobRow) -> JobRow:
+        lives = (
+            replace(one, used=one.used or attempt.used) if one.fence == attempt.fence else one
+            for one in row.lives
+        )
+        return replace(row, lives=tuple(lives))
+
+    return change

@@ -1,0 +1,139 @@
+"""Obtains shares of reservations from the engine, and refunds those that nothing refers to."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle, Shares
+from maxwell.errors import MaxwellError
+from maxwell.util.coalescer import Coalescer
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+
+SWEEP_INTERVAL_MS: Final = 10_000
+"""A share is refunded if two sweeps in a row find it unused. A write times out in half of this."""
+IN_TRANSIT_MS: Final = 30_000
+"""The time for a new share to reach its job's row, which is longer than a registration may take."""
+INSUFFICIENT_FUNDS: Final = "MX1301"
+
+
+class ReservationClient:
+    """The API process's side of `maxwell.daemon.services.reservations`.
+
+    Attributes:
+        starting_credits: the funds of the jobs that are starting on their home node, by account.
+    """
+
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+        self._member = member
+        self._engine = engine
+        self._settlements = Coalescer(self._settle)
+        self.starting_credits: Counter[str] = Counter()
+        self._ranges: dict[str, tuple[JobRow, list[str]]] = {}
+        """Each batch's template and the shares that it has reserved ahead, by template ID."""
+        self._issued_ms: dict[str, int] = {}
+        self._sweeps: dict[str, tuple[int, set[str]]] = {}
+        """The time of each home's last sweep, and the unused shares that it found."""
+
+    async def reserve(self, account: str, credits: int) -> str:
+        """Returns a share for one attempt, or raises MX1301 if the balance is too low."""
+        return self._issue((await self._reserve(account, credits))[0])
+
+    async def take(self, template: JobRow, count: int, ahead: int) -> str:
+        """Returns a batch's next share. `count` and `ahead` size a new range; see `Reserve`."""
+        _, shares = self._ranges.setdefault(template.id, (template, []))
+        if not shares:
+            account = self._member.reconciler.account_of(template)
+            shares += await self._reserve(account, template.funds, count, ahead)
+        return self._issue(shares.pop())
+
+    async def release_range(self, template: JobRow) -> None:
+        """Refunds the shares that a batch has not used."""
+        await self.release(self._ranges.pop(template.id, (template, ()))[1])
+
+    async def _reserve(
+        self, account: str, credits: int, count: int = 1, ahead: int = 0
+    ) -> list[str]:
+        while True:
+            request = Reserve(account, credits, count, ahead, self.starting_credits[account])
+            try:
+                return list((await self._engine.request(request, Shares)).credits)
+            except MaxwellError as error:
+                if error.code != INSUFFICIENT_FUNDS or not await self._reclaim(account):
+                    raise
+
+    async def _reclaim(self, account: str) -> bool:
+        """Refunds what an account's batches have reserved ahead; returns whether there was any."""
+        unused: list[str] = []
+        for template, shares in self._ranges.values():
+            if self._member.reconciler.account_of(template) == account:
+                unused += shares
+                shares.clear()
+        await self.release(unused)
+        return bool(unused)
+
+    def _issue(self, share: str) -> str:
+        self._issued_ms[share] = self._member.now_ms()
+        return share
+
+    async def is_open(self, share: str) -> bool:
+        """Returns whether a share is unsettled. Rows can be older than the latest bill."""
+        return bool((await self._engine.request(ExtendGrant(share, 0, 0), Shares)).credits)
+
+    async def release(self, shares: Iterable[str]) -> None:
+        """Refunds unused shares. If another node holds them now, its sweep does that."""
+        await self.settle(self._member.name, [Bill(share, 0) for share in shares])
+
+    async def settle(self, home: str, bills: list[Bill]) -> None:
+        """Pays bills, in one transaction with those that arrive at the same time."""
+        if bills:
+            await self._settlements.add(self._engine_name(home), bills)
+
+    async def _settle(self, home: str, bills: list[Bill]) -> None:
+        await self._engine.request(Settle(bills, home), Shares)
+
+    def _engine_name(self, home: str) -> str:
+        return "" if home == self._member.name else home
+
+    def keep_only(self, homes: set[str]) -> None:
+        """Forgets the shares of all other homes, because their next holder refunds them."""
+        self._ranges = {id_: held for id_, held in self._ranges.items() if held[0].home in homes}
+        self._sweeps = {home: sweep for home, sweep in self._sweeps.items() if home in homes}
+
+    async def sweep(self, home: str, pending: Iterable[str]) -> None:
+        """Refunds the shares that a crash or takeover left behind, if a sweep is due.
+
+        The cache must have all of the home's rows. `pending` may still be written to one.
+        """
+        now_ms = self._member.now_ms()
+        swept_ms, suspects = self._sweeps.get(home, (None, set[str]()))
+        if swept_ms is not None and now_ms - swept_ms < SWEEP_INTERVAL_MS:
+            return
+        ranges = [shares for template, shares in self._ranges.values() if template.home == home]
+        ahead = {share for shares in ranges for share in shares}
+        listing = await self._engine.request(ListShares(self._engine_name(home)), Shares)
+        revoked = ahead - listing.credits.keys()
+        for shares in ranges:
+            shares[:] = (share for share in shares if share not in revoked)
+        rows = (row for row in self._member.reconciler.unsettled.values() if row.home == home)
+        used = {share for row in rows for share in _shares_of(row)}
+        self._issued_ms = {
+            s: ms for s, ms in self._issued_ms.items() if now_ms - ms < IN_TRANSIT_MS
+        }
+        unused = listing.credits.keys() - {*used, *ahead, *pending, *self._issued_ms}
+        self._sweeps[home] = (self._member.now_ms(), unused)
+        await self.release(unused & suspects)
+        if swept_ms is None:
+            for share in used - listing.credits.keys():
+                await self.is_open(share)  # Removes the expiry of a reservation from aac8372.
+
+
+def _shares_of(row: JobRow) -> list[str]:
+    parts = (part for attempt in row.lives for part in (attempt, *attempt.gifts))
+    return [*row.grants, *(part.grant for part in parts)]

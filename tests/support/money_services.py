@@ -1,0 +1,62 @@
+"""The engine's accounts, grants, reservations and batches, on a real ledger and database."""
+
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+from maxwell.config import AccountConfig, FleetConfig, NodeConfig
+from maxwell.daemon.services.accounts import AccountManager
+from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.grants import GrantManager
+from maxwell.daemon.services.reservations import ReservationManager
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.state import PersistentState
+from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.engine.core.economy import Economy
+
+J = 1_000_000
+
+
+def _ignore(*_: object, **__: object) -> None:
+    pass
+
+
+class MoneyServices:
+    """The services of an engine that runs no processes."""
+
+    def __init__(self, state: Path, funds: int) -> None:
+        default = AccountConfig(name="default", funds_uj=funds)
+        node = NodeConfig(budget_uj=funds)
+        fleet = FleetConfig(node=node, accounts=(default,), processes=(), base_dir=state)
+        engine = SimpleNamespace(
+            economy=Economy(fleet, idle_power_mw=0),
+            processes=SimpleNamespace(by_account={}, current={}, new_pid=count(1).__next__),
+            journal=SimpleNamespace(event=_ignore),
+            clock=SimpleNamespace(elapsed_ns=0),
+        )
+        self.store = Store(state / "node.db")
+        persistent = PersistentState(self.store, SimpleNamespace(written_s=0.0))
+        usage = UsageTracker(self.store, clock=persistent.clock)
+        self.ledger = engine.economy.ledger
+        self.accounts = AccountManager(engine, persistent)
+        self.grants = GrantManager(
+            engine,
+            persistent,
+            self.accounts,
+            state=state,
+            processes=list,
+            kill=_ignore,
+            usage=usage,
+        )
+        self.reservations = ReservationManager(self.ledger, self.grants, self.accounts, usage)
+        sponsors = SimpleNamespace(release=_ignore)
+        self.batches = BatchManager(
+            engine, persistent, sponsors, publish=_ignore, publish_job=_ignore, kill=_ignore
+        )
+
+    @property
+    def balance(self) -> int:
+        return self.ledger.balance("default")
+
+    def close(self) -> None:
+        self.store.close()
