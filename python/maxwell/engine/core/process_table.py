@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 _IS_ALIVE: Final = attrgetter("is_alive")
 
+_NO_LEASE: Final = 0xFFFF
+"""A lease generation that a node does not reach in practice."""
+
 
 class ProcessTable:
     """Indexes a node's processes and allocates each a slot for its usage counters.
@@ -147,6 +150,11 @@ class ProcessTable:
         if epoch or entry.slot_index in self._leased:  # only cluster jobs have an epoch
             self._slots.set_epoch(entry.slot_index, epoch)
             (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
+
+    def set_held(self, entry: ProcessEntry, *, is_held: bool) -> None:
+        """Pauses a placed process as an expired cluster lease does, or lets it continue."""
+        self._slots.set_epoch(entry.slot_index, _NO_LEASE if is_held else entry.epoch)
+        self._leased.add(entry.slot_index)
 
     def lease(self, epoch: int, until_ms: int) -> None:
         """Sets the time at which cluster jobs must stop unless the node renews its cluster lease.
