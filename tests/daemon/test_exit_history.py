@@ -1,0 +1,163 @@
+"""Exited jobs can be found by name for as long as their logs are kept."""
+
+import os
+import signal
+import sqlite3
+from contextlib import closing
+from itertools import islice
+
+import pytest
+from msgspec.structs import replace
+
+from daemon.daemon_process import DaemonProcess
+from maxwell import connect_sync
+from maxwell.api.log_files import STDOUT, LogWriter, log_path
+from maxwell.api.models import NewGrant
+from maxwell.daemon.name_generator import NameGenerator
+from maxwell.daemon.storage import exit_history
+from maxwell.daemon.storage.backups import RollbackFence
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
+from maxwell.daemon.storage.exit_history import ExitHistory
+from maxwell.daemon.storage.process_status_views import ExitedProcess
+from maxwell.daemon.storage.state import PersistentState
+from maxwell.errors import NodeError
+from maxwell.records.segments import RetentionPolicy
+
+HELLO = "samples:hello.wasm"
+
+
+@pytest.mark.parametrize(
+    "count",
+    [pytest.param(1_050, marks=pytest.mark.extended), pytest.param(20_000, marks=pytest.mark.slow)],
+)
+def test_job_is_readable_after_many_others_and_a_crash(tmp_path, count):
+    state = tmp_path / "node"
+    with DaemonProcess(state) as node:
+        node.client.submit(["sh", "-c", "echo answer; exit 3"], name="nightly").wait()
+        alice, bob = (node.client.make_grant(NewGrant(energy="50 J")).token for _ in range(2))
+        with connect_sync(state, grant=alice) as holder:
+            output = holder.submit(HELLO, name="hers").communicate()[0]
+        batch = node.client.submit(HELLO, count=count, parallel=16, funds="1 J")
+        assert batch.wait().batch.succeeded == count
+        os.kill(node.pid, signal.SIGKILL)
+    with DaemonProcess(state) as node:
+        assert "nightly" not in {process.name for process in node.client.processes(ended=True)}
+        job = node.client.process("nightly")
+        assert (job.communicate()[0], job.wait().exit_code) == (b"answer\n", 3)
+        assert "(exit 3)" in job.why()
+        assert node.client.process("hers").communicate()[0] == output
+        with connect_sync(state, grant=alice) as holder:
+            assert holder.process("hers").communicate()[0] == output
+        with connect_sync(state, grant=bob) as holder:
+            for name in ("nightly", "hers", node.client.process("hers").info().qualified_name):
+                with pytest.raises(NodeError, match="not found"):
+                    list(holder.process(name).logs())
+
+
+@pytest.fixture(scope="module")
+def sample(tmp_path_factory):
+    """The record of a real process."""
+    with DaemonProcess(tmp_path_factory.mktemp("sample") / "node") as node:
+        node.client.submit(HELLO).wait()
+    with closing(Store(node.state / "node.db")) as store:
+        return store.table("ended", ExitedProcess).load()[1]
+
+
+class Node:
+    def __init__(self, state, sample):
+        self.state, self.sample, self.logs = state, sample, LogWriter(state / "logs")
+        self.start()
+
+    def start(self, **retention):
+        store = Store(self.state / "node.db")
+        self.persistent = PersistentState(store, RollbackFence(self.state, store))
+        self.history = ExitHistory(self.persistent, [self.logs], RetentionPolicy(**retention))
+
+    def stop(self):
+        self.history.close()
+        self.persistent.store.close()
+
+    def run(self, pids, name="", seconds=2):
+        self.persistent.clock.state.boot_offset_ns += seconds * 10**9
+        for pid in pids:
+            self.logs.write(pid, STDOUT, bytes(50_000))
+            process = replace(self.sample.process, pid=pid, name=name or f"job-{pid}")
+            self.history.add(replace(self.sample, process=process))
+        self.persistent.store.commit()
+        self.history.trim()
+        self.persistent.store.commit()
+
+    @property
+    def logged(self):
+        return sorted(pid for pid, _ in self.logs.files())
+
+
+@pytest.fixture
+def node(tmp_path, sample, monkeypatch):
+    monkeypatch.setattr(exit_history, "EXITED_HISTORY_MAX", 2)
+    node = Node(tmp_path, sample)
+    yield node
+    node.stop()
+
+
+def test_old_exits_leave_memory_but_keep_their_usage_and_names(node, sample):
+    node.run([1, 2], "reused")
+    node.run(range(3, 50))
+    assert list(node.history.recent) == list(node.persistent.ended.load()) == [48, 49]
+    assert node.history.find("reused").process.pid == 2
+    node.history.release_name("reused")
+    assert "reused" not in node.history
+    node.run([50])
+    node.stop()
+    node.start()
+    assert "reused" not in node.history
+    assert node.history.get(1).record == sample.record
+
+
+def test_records_and_logs_expire_together_by_size_and_age(node):
+    node.run(range(1, 11))
+    node.stop()
+    node.start(total_bytes=230_000)
+    assert node.logged == [pid for pid in range(11) if node.history.get(pid)] == [7, 8, 9, 10]
+    node.logs.write(11, STDOUT, b"still running")
+    node.run([12], seconds=89 * 86_400)
+    assert node.logged == [8, 9, 10, 11, 12]
+    node.run([13], seconds=2 * 86_400)
+    assert node.logged == [11, 12, 13]
+    assert "job-10" not in node.history
+
+
+def test_exits_wait_for_an_unwritable_archive(node):
+    with closing(sqlite3.connect(node.state / ARCHIVE_FILE)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        node.run(range(1, 10))
+        assert "job-1" in node.history
+    node.stop()
+    node.start()
+    node.run([10])
+    assert len(node.history.recent) == 2
+    assert "job-1" in node.history
+
+
+def test_damaged_archive_is_replaced_and_its_logs_still_expire(node):
+    node.run(range(1, 6))
+    node.stop()
+    (node.state / ARCHIVE_FILE).write_bytes(b"damaged" * 1_000)
+    os.utime(log_path(node.state / "logs", 1), (0, 0))
+    node.start()
+    node.run([6, 7])
+    assert node.logged == [2, 3, 4, 5, 6, 7]
+    assert "job-4" in node.history
+
+
+def test_generated_names_skip_a_long_history_in_few_lookups():
+    lookups = []
+
+    class Names:
+        def __contains__(self, name):
+            lookups.append(name)
+            return int(name.removeprefix("job-")) <= 200_000
+
+    assert list(islice(NameGenerator(Names()).candidates("job"), 2)) == ["job", "job-200001"]
+    assert len(lookups) < 100
