@@ -145,7 +145,8 @@ class Placement(Subsystem):
 
     def place(self, entry: ProcessEntry) -> None:
         """Starts a process on its least loaded cell, if the host has room and it can be funded."""
-        if self._engine.stopping is not None or self._engine.start_gate.is_blocked:
+        entry.awaits_commit = self._engine.start_gate.is_blocked
+        if self._engine.stopping is not None or entry.awaits_commit:
             return
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]

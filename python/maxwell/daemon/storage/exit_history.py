@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes that are listed, and retained whatever the retention policy."""
 GROUP_MAX: Final = 256
-"""Number of exits at which a group is archived early. Writing one takes about 10 ms."""
+"""Number of exits at which a group is archived early."""
 ARCHIVE_INTERVAL_NS: Final = NS_PER_S
 BACKLOG_MAX: Final = 20_000
 """Exits that can wait for an unwritable archive: twice the processes that can exit at once."""
@@ -176,6 +176,8 @@ class ExitHistory:
         try:
             archive = self._open()
             count_max = DELETIONS_MAX + len(self._unarchived)
+            if self._is_failing:  # Deleting expired logs may cure a full disk.
+                self._sweep(archive, count_max)
             archive.put(map(self._row, self._unarchived.values()))
             for pid in self._unarchived:
                 if pid not in self.recent:

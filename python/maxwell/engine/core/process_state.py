@@ -171,6 +171,8 @@ class ProcessEntry:
         """Whether the process is waiting for a slot in a fleet's batch."""
         self.shortage = ""
         """The host's limit that keeps the process from starting, in words; empty if none does."""
+        self.awaits_commit = False
+        """Whether the process cannot start until the state database is written."""
         self.is_attached = False
         """Whether a daemon client supplies the process's standard input."""
         self.calls: CallAccount | None = None
@@ -249,7 +251,9 @@ class ProcessEntry:
 
     @property
     def waiting_reason(self) -> str | None:
-        """Why the process is waiting, at one of the host's limits or for the operator."""
+        """Why the process is waiting, for the disk, at a limit of the host or for the operator."""
+        if self.awaits_commit:
+            return "waiting for the state database to record its start"
         if not self.shortage:
             return None if self.calls is None else self.calls.hold.notice
         return f"waiting for another job to exit, because of {self.shortage}"

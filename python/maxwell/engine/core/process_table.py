@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 _IS_ALIVE: Final = attrgetter("is_alive")
 
-_NO_LEASE: Final = 0xFFFF
-"""A lease generation that a node does not reach in practice."""
+_NO_LEASE: Final = 0xFFFFE
+"""The last lease generation before the 20-bit counter wraps, after a million lost leases."""
 
 
 class ProcessTable:

@@ -333,6 +333,7 @@ class ProcessDriver(CommandDriver):
                 entry.supervisor_pid = parent_pid(main)
                 self._create_record(tree)
                 entry.metered_by = metered_by
+                entry.awaits_commit = True
                 self._engine.start_gate.when_committed(entry.pid, partial(self._run, tree))
             case ("started",):
                 assert tree.settings is not None
@@ -358,6 +359,7 @@ class ProcessDriver(CommandDriver):
 
     def _run(self, tree: CommandTree) -> None:
         """Lets a supervisor run its command, unless the command was stopped while it waited."""
+        tree.entry.awaits_commit = False
         if self._trees.get(tree.entry.pid) is tree and not tree.monitor.is_done:
             tree.entry.launched_ns = self._engine.clock.elapsed_ns
             tree.supervisor.allow(NO_CEILING_NS, 0)
