@@ -35,9 +35,38 @@ def test_submitted_job_waits_for_the_commit(tmp_path):
         with unwritable(node):
             with pytest.raises(MaxwellError, match="will take effect"):
                 node.client.submit(["sh", "-c", f"echo once >> {ran}"], name="job")
-            let_jobs_run(node)
+            job = node.client.process("job")
+            await_true("it waits or runs", lambda: ran.exists() or "state database" in job.why())
             assert not ran.exists()
-            assert "state database" in node.client.process("job").why()
+        assert node.client.process("job").wait().exit_code == 0
+    assert ran.read_text() == "once\n"
+
+
+CRASH_BEFORE_REAPING = """
+import os, sys
+if "up" in sys.orig_argv:
+    from maxwell.engine.engine import Engine
+    poll = Engine.poll_subsystems
+
+    def commit_as_a_paid_call_does(engine):
+        poll(engine)
+        if engine.processes.unreaped and engine.commit():
+            os._exit(1)
+
+    Engine.poll_subsystems = commit_as_a_paid_call_does
+"""
+
+
+@pytest.mark.slow
+def test_exit_that_is_committed_before_it_is_reaped_is_final(tmp_path, monkeypatch):
+    ran = tmp_path / "ran"
+    (tmp_path / "sitecustomize.py").write_text(CRASH_BEFORE_REAPING)
+    with monkeypatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+        with DaemonProcess(tmp_path / "node") as node:
+            node.client.submit(["sh", "-c", f"echo once >> {ran}"], name="job")
+            assert node.wait() == 1
+    with DaemonProcess(tmp_path / "node") as node:
         assert node.client.process("job").wait().exit_code == 0
     assert ran.read_text() == "once\n"
 
