@@ -10,6 +10,7 @@ import json
 import os
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -140,6 +141,26 @@ def test_total_quota_is_enforced(tmp_path: Path) -> None:
         uploads.check(sha(b"3"), 100)  # The unfinished upload already counts.
     receive(uploads, b"3" * 100)
     assert receive(uploads, b"1" * 50) != first
+
+
+def test_concurrent_uploads_fill_the_quota_exactly(tmp_path: Path) -> None:
+    uploads = UploadStore(tmp_path / "uploads", bytes_max=200 * 3)
+    with ThreadPoolExecutor(8) as pool:
+        digests = set(pool.map(lambda number: receive(uploads, b"%03d" % number), range(200)))
+    assert set(os.listdir(uploads.directory)) == digests
+    with pytest.raises(InsufficientStorage, match="stores 200 files"):
+        uploads.check(sha(b""), 1)
+    os.utime(uploads.directory / digests.pop(), (0, 0))
+    UploadStore(uploads.directory).sweep([])  # As the engine's process does.
+    receive(uploads, b"new")
+
+
+def test_upload_does_not_list_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    uploads = UploadStore(tmp_path / "uploads", bytes_max=5)
+    uploads.delete(receive(uploads, b"first"))
+    with monkeypatch.context() as patched:
+        patched.delattr(os, "scandir")
+        receive(uploads, b"again")
 
 
 def test_full_disk_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

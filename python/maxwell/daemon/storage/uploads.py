@@ -18,18 +18,19 @@ import os
 import re
 import shutil
 import tempfile
-import time
+import threading
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from maxwell.client.upload_selection import UploadFile, digest_and_size
+from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.errors import ConfigError
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Generator, Iterable, Mapping
+    from collections.abc import Callable, Collection, Generator, Iterable, Mapping
     from typing import Self
 
     from maxwell.config import ProcessConfig
@@ -87,6 +88,14 @@ class UploadStore:
         self._pins = directory.with_name(f"{directory.name}.pins")
         self._file_bytes_max = file_bytes_max
         self._bytes_max = bytes_max
+        self._quota_lock = threading.RLock()
+        self._sizes: dict[str, int] = {}
+        """The size of each stored file. Only the engine's deletions make it out of date."""
+        self._stored_bytes = 0
+        self._scanned: tuple[int, int] | None = None
+        """The directory's modification time and link count at the last scan."""
+        self._writers: dict[UploadWriter, int] = {}
+        """The declared size of each upload in progress."""
 
     def find(self, digest: str) -> int | None:
         """Returns an upload's size and resets its expiry, or returns None if it is missing."""
@@ -149,11 +158,21 @@ class UploadStore:
 
     def receive(self, digest: str, size: int) -> UploadWriter:
         """Starts an upload; raises `UploadError` (MX2022) if the file cannot be stored."""
-        self.check(digest, size)
-        try:
-            return UploadWriter(self.directory, digest, size)
-        except OSError as error:
-            raise _storage_error(self.directory, error) from error
+        with self._quota_lock:
+            self.check(digest, size)
+            try:
+                writer = UploadWriter(self.directory, digest, size, self._on_closed)
+            except OSError as error:
+                raise _storage_error(self.directory, error) from error
+            self._writers[writer] = size
+        return writer
+
+    def _on_closed(self, writer: UploadWriter, stored_digest: str) -> None:
+        with self._quota_lock:
+            size = self._writers.pop(writer, 0)
+            if stored_digest and stored_digest not in self._sizes:
+                self._sizes[stored_digest] = size
+                self._stored_bytes += size
 
     def check(self, digest: str, size: int) -> None:
         """Raises `UploadError` (MX2022) if the digest is malformed or the file would not fit."""
@@ -170,20 +189,34 @@ class UploadStore:
         try:
             self.directory.mkdir(mode=0o700, exist_ok=True)
             disk = os.statvfs(self.directory)
-            found = (file.stat() for file in self._files())
-            sizes = {status.st_ino: status.st_size for status in found}.values()
+            files, used_bytes = self._usage(size)
         except OSError as error:
             raise _storage_error(self.directory, error) from error
         if size > disk.f_bavail * disk.f_frsize:
             raise _storage_error(self.directory, OSError(errno.ENOSPC, ""))
-        if sum(sizes) + size > self._bytes_max or len(sizes) >= FILES_MAX:
+        if not self._fits(files, used_bytes + size):
             raise InsufficientStorage(
-                f"upload quota exceeded: the node stores {len(sizes):,} files totalling "
-                f"{sum(sizes):,} bytes (maximum {FILES_MAX:,} files and "
+                f"upload quota exceeded: the node stores {files:,} files totalling "
+                f"{used_bytes:,} bytes (maximum {FILES_MAX:,} files and "
                 f"{size_text(self._bytes_max)})",
                 hint="wait an hour for unused uploads to expire; run `maxwell ps` to see which "
                 "processes still need theirs",
             )
+
+    def _fits(self, files: int, total_bytes: int) -> bool:
+        return files < FILES_MAX and total_bytes <= self._bytes_max
+
+    def _usage(self, size: int) -> tuple[int, int]:
+        """Returns the files and bytes in use. Reads the store again only before a rejection."""
+        with self._quota_lock:
+            writers, pending_bytes = len(self._writers), sum(self._writers.values())
+            fits = self._fits(len(self._sizes) + writers, self._stored_bytes + pending_bytes + size)
+            status = self.directory.stat()
+            version = (status.st_mtime_ns, status.st_nlink)
+            if self._scanned is None or not (fits or version == self._scanned):
+                self._sizes, self._scanned = self._scan(), version
+                self._stored_bytes = sum(self._sizes.values())
+            return len(self._sizes) + writers, self._stored_bytes + pending_bytes
 
     def add_pinned(self, path: Path) -> str:
         """Stores and pins a copy of a local file, and returns its SHA-256.
@@ -207,8 +240,16 @@ class UploadStore:
             self.find(digest) is not None
             and digest_and_size(self.directory / digest / _DATA)[0] != digest
         ):
-            with _locked(self.directory):
-                shutil.rmtree(self.directory / digest, ignore_errors=True)
+            self.delete(digest)
+
+    def delete(self, digest: str) -> None:
+        """Deletes a stored file and its pin."""
+        assert DIGEST.fullmatch(digest), "BUG: not a digest"
+        with _locked(self.directory):
+            shutil.rmtree(self.directory / digest, ignore_errors=True)
+            (self._pins / digest).unlink(missing_ok=True)
+        with self._quota_lock:
+            self._stored_bytes -= self._sizes.pop(digest, 0)
 
     def pin(self, digests: Iterable[str]) -> None:
         """Protects stored files from expiry, across restarts.
@@ -241,9 +282,7 @@ class UploadStore:
         Recently used files stay protected, because this node may not have seen their job yet.
         """
         with _locked(self.directory):
-            recent = {
-                directory.name for directory in self._directories() if not _is_expired(directory)
-            }
+            recent = self._recent()
             for marker in self._pins.glob("*"):
                 if marker.name not in needed and marker.name not in recent:
                     marker.unlink(missing_ok=True)
@@ -255,9 +294,10 @@ class UploadStore:
             digests: the files that local processes need; see `digests_of`.
         """
         with _locked(self.directory):
+            recent = self._recent()
             for directory in self._directories():
                 is_needed = directory.name in digests or (self._pins / directory.name).exists()
-                if not is_needed and _is_expired(directory):
+                if not is_needed and directory.name not in recent:
                     shutil.rmtree(directory.path, ignore_errors=True)
 
     def remove_partial(self) -> None:
@@ -288,27 +328,44 @@ class UploadStore:
         with suppress(FileNotFoundError), os.scandir(self.directory) as entries:
             yield from (entry for entry in entries if DIGEST.fullmatch(entry.name))
 
-    def _files(self) -> Generator[Path]:
-        """Yields every file that counts against the storage quota."""
-        for directory in self._directories():
-            entry_dir = Path(directory.path)
-            # Hard links created by `link_directory` can outlive the original uploads.
-            yield from (
-                [entry_dir / _DATA]
-                if (entry_dir / _DATA).exists()
-                else entry_dir.glob(f"{_LINKS_DIR}/*")
-            )
-        yield from self.directory.glob(f"*{_PART}")
+    def _recent(self) -> set[str]:
+        """Returns the digests of the files that were requested within `RETENTION_S`."""
+        age_s = read_clock(self.directory.parent).age_s
+        return {d.name for d in self._directories() if age_s(d.stat().st_mtime) <= RETENTION_S}
+
+    def _scan(self) -> dict[str, int]:
+        """Returns the size of every stored file, by its digest or else its path."""
+        found: dict[int, tuple[str, int]] = {}
+        with _locked(self.directory):
+            for directory in self._directories():
+                try:
+                    status = os.stat(f"{directory.path}/{_DATA}")
+                    found[status.st_ino] = (directory.name, status.st_size)
+                except FileNotFoundError:
+                    # Hard links created by `link_directory` can outlive the original uploads.
+                    for link in Path(directory.path).glob(f"{_LINKS_DIR}/*"):
+                        status = link.stat()
+                        found.setdefault(status.st_ino, (str(link), status.st_size))
+        return dict(found.values())
 
 
 class UploadWriter:
     """An upload in progress, with an expected digest and size. Discarded unless finished.
 
+    `on_closed` receives the writer, and the digest if the file was stored.
+
     Raises:
         OSError: the temporary file cannot be created.
     """
 
-    def __init__(self, directory: Path, digest: str, size: int) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        digest: str,
+        size: int,
+        on_closed: Callable[[UploadWriter, str], None],
+    ) -> None:
+        self._on_closed = on_closed
         self._directory = directory
         self._digest = digest
         self._size = size
@@ -317,17 +374,12 @@ class UploadWriter:
         fd, name = tempfile.mkstemp(_PART, dir=directory)
         self._file = os.fdopen(fd, "wb", buffering=0)
         self._path = Path(name)
-        try:
-            # Set the final size now, so that concurrent uploads count it against the quota.
-            self._file.truncate(size)
-        except OSError:
-            self.__exit__()
-            raise
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._on_closed(self, "")
         self._file.close()
         self._path.unlink(missing_ok=True)
 
@@ -365,6 +417,7 @@ class UploadWriter:
                 if not (entry_dir / _DATA).exists():
                     self._path.rename(entry_dir / _DATA)
                 os.utime(entry_dir)
+            self._on_closed(self, self._digest)
             for directory in (entry_dir, self._directory):
                 sync_path(directory)
         except OSError as error:
@@ -375,10 +428,6 @@ def display_name(module: str) -> str:
     """Returns a module's display name, without the upload store's path."""
     directory, _, name = module.rpartition("/")
     return name if _ENTRY_PATH.search(directory) is not None else module
-
-
-def _is_expired(directory: os.DirEntry[str]) -> bool:
-    return directory.stat().st_mtime < time.time() - RETENTION_S
 
 
 @contextmanager
