@@ -659,9 +659,10 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The cluster resumes automatically when space is available."
     ),
     "MX2035": (
-        "A node failed to prepare a job's files. Its disk is full, its file system rejected a "
-        "file name, or the `--carry` archive is invalid. The job fails once every available node "
-        "has failed. Fix the cause shown in the message and submit the job again."
+        "A node failed to prepare a job. Its disk is full, its file system rejected a file name, "
+        "the `--carry` archive is invalid, or it lacks the cluster's MAXWELL_NATS_ENV_KEY. The job "
+        "fails once every available node, or eight of them, have failed. Fix the cause shown in "
+        "the message and submit the job again."
     ),
     "MX2100": (
         "The VM stopped or broke the agent protocol before its command exited, for example after a "

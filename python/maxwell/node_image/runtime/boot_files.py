@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.transport.credentials import CREDS_VARIABLE, parse_credentials
+from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, parse_keys
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
 from maxwell.node_image.runtime.config_file import (
@@ -38,6 +39,8 @@ def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
                 _check_daemon_config(file.path)
             elif key == "creds_file":
                 parse_credentials(text.encode())
+            elif key == "env_key_file":
+                parse_keys(text)
             elif key == "ca_file":
                 text = _with_system_authorities(text)
             copies[key] = directory / key
@@ -45,7 +48,8 @@ def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
             if key == "key_file" or (key == "cert_file" and "key_file" not in config.files):
                 _check_client_certificate(config.join, copies)
         except ConfigError as error:
-            message = f"{file.where}: {error.message.removeprefix(f'{CREDS_VARIABLE}: ')}"
+            variable = ENV_KEY_VARIABLE if key == "env_key_file" else CREDS_VARIABLE
+            message = f"{file.where}: {error.message.removeprefix(f'{variable}: ')}"
             located = ConfigError(message, hint=error.hint).with_more(error.more)
             raise as_config_error(located) from None
     return copies

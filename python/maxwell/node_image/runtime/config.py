@@ -10,6 +10,7 @@ import msgspec
 
 from maxwell.api.auth_token import TOKEN_PATTERN
 from maxwell.cluster.transport.credentials import CERT_VARIABLE, CREDS_VARIABLE, KEY_VARIABLE
+from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE
 from maxwell.cluster.transport.join_option_validation import is_join_url
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.node import CELLS_MAX
@@ -37,6 +38,7 @@ CREDENTIAL_VARIABLES: Final = {
     "creds_file": CREDS_VARIABLE,
     "cert_file": CERT_VARIABLE,
     "key_file": KEY_VARIABLE,
+    "env_key_file": ENV_KEY_VARIABLE,
 }
 """The environment variable that passes each `[cluster]` file to the daemon."""
 KEYS: Final = {
