@@ -78,7 +78,7 @@ def test_unexpected_exception_ends_only_that_job(pair, tmp_path, method):
     with suppress(MaxwellError):  # Raised if the job fails before `submit` returns.
         client.submit(["touch", "res"], name=name, cwd=tmp_path / name, carry=True)
     ended = client.process(name).wait()
-    assert ended.outcome == ("finished" if method == "write_back" else "lost")
+    assert ended.outcome == "lost"
     assert "injected" in f"{ended.reason} {ended.warnings}"
     assert client.submit(["true"], cwd=tmp_path, carry=True).wait().outcome == "finished"
 

@@ -44,11 +44,13 @@ class Job:
     def finish(self, script=None):
         if script:
             sh(self.work, script)
-        digest, warnings = self.directories.save("j.1")
+        digest, warnings, self.error = self.directories.save("j.1", self.sent)
         self.directories.remove("j.1")
         assert not os.path.lexists(self.work)
         if digest:
-            warnings += self.directories.write_back(digest, self.sent, self.home, "j")
+            delivery = self.directories.write_back(digest, self.sent, self.home, "j")
+            warnings += delivery.warnings
+            self.error += delivery.error
         assert not list(self.outside.iterdir())
         return "\n".join(warnings)
 
@@ -85,6 +87,7 @@ def test_special_files_are_named_in_a_bounded_warning(job):
     assert os.listdir(job.home) == ["res"]
     assert "'a-socket', 'fifo1'" in warnings
     assert warnings.endswith("and 90 more")
+    assert not job.error
 
 
 @pytest.mark.parametrize("name", [b"\xff\xfe", b"x" * 255, b"a\nb\x1b", b"-rf", b"..."])
@@ -127,6 +130,7 @@ def test_results_that_cannot_be_written_are_retained(job):
         warnings = job.finish("ln -s y d/x; touch res")
     assert snapshot(job.home) == before | {"res": b""}
     assert "): 'd" in warnings
+    assert job.error == "some results not written back: I/O error"
     with tarfile.open(warnings.split()[-1]) as retained:
         assert "./res" in retained.getnames()
 
@@ -198,6 +202,7 @@ def test_deep_tree_is_truncated_and_removed(job):
 def test_oversized_input_is_rejected_and_oversized_result_is_skipped(job):
     job.start()
     assert "limit of 1 GiB): 'big'" in job.finish("truncate -s 2G big; touch res")
+    assert job.error == "some results not saved: over the limit of 1 GiB"
     assert os.listdir(job.home) == ["res"]
     with pytest.raises(MaxwellError, match="limit of 1 GiB"):
         job.start("truncate -s 2G big")
@@ -296,10 +301,35 @@ def test_any_tree_can_replace_any_other(job, seed):
     sh(job.work, "rm -r ./*")
     populate(job.work, rng)
     results = snapshot(job.work)
+    saved = job.directories.save("j.1", job.sent).digest
+    assert snapshot(job.directories.unpack(saved, "j.2", job.sent)) == results
     warnings = job.finish()
     assert results.items() <= snapshot(job.home).items()
     expected = [] if results == snapshot(job.home) else ["deletions not applied"]
     assert [line.split(" (")[0] for line in warnings.splitlines()] == expected
+
+
+def test_only_changes_are_saved_and_accumulate_across_attempts(job):
+    job.start("mkdir -p d/e gone; seq 99999 > d/e/big; touch gone/x edited; ln -s d link")
+    assert job.directories.save("j.1", job.sent).digest == job.sent
+    sh(job.work, "rm -r gone; echo 1 > edited")
+    work = job.directories.unpack(job.directories.save("j.1", job.sent).digest, "j.2", job.sent)
+    sh(work, "touch d/e/new")
+    digest = job.directories.save("j.2", job.sent).digest
+    with tarfile.open(job.uploads.link_as(digest, "")) as archive:
+        assert archive.getnames() == ["./d/e/new", "./edited", "."]
+    restored = snapshot(job.directories.unpack(digest, "j.3", job.sent))
+    assert restored == snapshot(job.work) | {"d/e/new": b""}
+
+
+def test_deleting_results_spares_files_that_other_jobs_may_share(job):
+    job.start("touch input")
+    sh(job.work, "touch res")
+    first, second = (job.directories.save("j.1", job.sent).digest for _ in range(2))
+    whole = job.directories.save("j.1").digest
+    for digest in (first, first, whole, job.sent):
+        job.directories.delete_results(digest)
+    assert set(os.listdir(job.uploads.directory)) == {second, whole, job.sent}
 
 
 def test_both_versions_of_a_conflicting_file_are_kept(job):
@@ -334,6 +364,6 @@ def test_repeated_delivery_makes_no_second_conflict_copy(job):
     sh(job.work, "echo job > f; echo new > n")
     digest = job.directories.save("j.1").digest
     for _ in range(2):
-        (warning,) = job.directories.write_back(digest, job.sent, job.home, "j")
+        (warning,) = job.directories.write_back(digest, job.sent, job.home, "j").warnings
         assert warning.endswith(": 'f.j'")
         assert snapshot(job.home) == {"f": b"mine\n", "f.j": b"job\n", "n": b"new\n"}

@@ -19,6 +19,7 @@ from maxwell.daemon.storage.uploads import UploadStore
 def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease, expired):
     monkeypatch.setattr(file_transfer, "POLL_INTERVAL_S", 0)
     monkeypatch.setattr(file_transfer, "CLEANUP_S", 0)
+    monkeypatch.setattr(file_transfer, "FIRST_CLEANUP_S", 0)
     uploads, rows = UploadStore(tmp_path / "uploads"), {}
     for name, state, folder_at in [
         ("queued", "waiting", "/work"),
@@ -33,12 +34,12 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         )
     views = [rows if is_connected else {}] * 2
 
-    class Member(SimpleNamespace):
-        jobs = property(lambda _: views.pop())  # Ends the loop after two iterations.
+    class View(SimpleNamespace):
+        unsettled = property(lambda _: views.pop())  # Ends the loop after two iterations.
 
-    member = Member(
+    member = SimpleNamespace(
         is_connected=is_connected,
-        reconciler=SimpleNamespace(has_lease=lambda _: has_lease),
+        reconciler=View(has_lease=lambda _: has_lease, group=[]),
         now_ms=int,
         directories=JobDirectories(tmp_path / "jobs", uploads),
     )

@@ -128,12 +128,14 @@ class Carry(ArchiveRow):
         return self._directories.pack(self.home)
 
     def collect(self) -> None:
-        self._saved = self._directories.save("job.1")
+        self._saved = self._directories.save("job.1", self._sent)
         self.archive = self._uploads.link_as(self._saved.digest, "results.tar")
 
     def deliver(self) -> str:
-        digest, warnings = self._saved
-        warnings += self._directories.write_back(digest, self._sent, self.home, JOB, self._vm)
+        digest, warnings, _ = self._saved
+        warnings += self._directories.write_back(
+            digest, self._sent, self.home, JOB, self._vm
+        ).warnings
         return "\n".join(warnings)
 
 

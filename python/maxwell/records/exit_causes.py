@@ -29,6 +29,7 @@ Cause = Literal[
     "supervisor_lost",
     "vm_failed",
     "restore_failed",
+    "results_missing",
 ]
 """The causes that this version writes; docs/reference/errors.md explains them.
 
@@ -84,6 +85,7 @@ _OLD_REASONS: Final[dict[str, tuple[tuple[str, Cause], ...]]] = {
         ("its node ended without settling$|its node is gone$|$", "node_lost"),
         ("the node (shut down unexpectedly|is unreachable)$", "node_lost"),
         ("could not restore its checkpoint", "restore_failed"),
+        ("(some )?results not ", "results_missing"),
         ("could not resume from disk", "vm_failed"),
         ("it could not be executed$|failed to (submit |resume: )", "start_failed"),
         ("", "supervisor_lost"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, cast
@@ -17,6 +18,8 @@ from maxwell.records.attempts import AttemptHistory
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.cluster.core.state_schema import AttemptCost, JobRow
     from maxwell.records.states import ProcessState
 
@@ -101,8 +104,7 @@ def attempt_history(row: JobRow) -> AttemptHistory:
 def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     """Converts a job's stored cluster state to an API process status."""
     node = row.node or msgspec.UNSET
-    if row.ending[:1] == "{" and '"name"' in row.ending:
-        ended = _process.decode(row.ending)
+    if (ended := _exit_record(row.ending)) is not None:
         warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
         ended = replace(
             ended, node=node, restart=row.restart, account=row.account, warnings=warnings
@@ -123,7 +125,7 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         account=row.account,
         state=state,
         kind="module" if "module" in process else "command",
-        what=str(process.get("module") or " ".join(map(str, argv))),
+        what=str(process.get("module") or shlex.join(map(str, argv))),
         submitted_at=row.made_at,
         age_ms=int((datetime.now(UTC) - submitted_at).total_seconds() * 1_000),
         balance_credits=row.funds,
@@ -146,6 +148,61 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         attempts=attempt_history(row),
     )
     return with_job_cost(status, row)
+
+
+def _exit_record(ending: str) -> api.Process | None:
+    return _process.decode(ending) if ending[:1] == "{" and '"name"' in ending else None
+
+
+def result_nodes(row: JobRow) -> tuple[str, ...]:
+    """Returns the nodes that are known to store a finished job's results."""
+    return row.copies or (row.node,)
+
+
+def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
+    """Returns whether a finished job's results are on their way, so that a waiter must wait."""
+    return bool(row.folder_at) and not _blocking_node(row, is_up)
+
+
+def _blocking_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
+    """Returns a node that is down, and without which a job's results cannot be delivered."""
+    if not is_up(row.directory_node):
+        return row.directory_node
+    nodes = result_nodes(row)
+    return "" if row.folder == row.sent or any(map(is_up, nodes)) else nodes[0]
+
+
+def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool]) -> api.Process:
+    """Fails the status of a job's last attempt if its results are lost or wait for a node."""
+    if row.state != "ended" or not row.sent:
+        return process
+    if (ended := _exit_record(row.ending)) is not None and ended.cause == "results_missing":
+        process = _without_results(process, ended.reason or "")
+    if row.folder_at and row.folder != row.sent and (node := _blocking_node(row, is_up)):
+        reason = f"results not delivered: node {node} is down"
+        holders = [*filter(is_up, result_nodes(row))] or result_nodes(row)
+        kept = (
+            f"until node {node} returns, the results are kept on node {' and node '.join(holders)} "
+            f"in the tar file STATE/uploads/{row.folder}/data"
+        )
+        process = replace(_without_results(process, reason), warnings=(*process.warnings, kept))
+    return process
+
+
+def with_missing_results(ending: str, error: str) -> str:
+    """Returns an exit record that reports `error`, if there is one.
+
+    Older nodes drop unknown fields of a row, but preserve and report its exit record.
+    """
+    ended = _exit_record(ending) if error else None
+    return ending if ended is None else _encode(_without_results(ended, error)).decode()
+
+
+def _without_results(process: api.Process, reason: str) -> api.Process:
+    if process.outcome != "finished":
+        return process  # It has already failed, and its warnings mention the results.
+    code = process.exit_code or None
+    return replace(process, outcome="lost", cause="results_missing", reason=reason, exit_code=code)
 
 
 def with_job_cost(process: api.Process, row: JobRow) -> api.Process:

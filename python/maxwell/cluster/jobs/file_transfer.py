@@ -3,51 +3,48 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from contextlib import suppress
-from pathlib import Path
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 from nats.errors import Error as NatsError
 
-from maxwell.api.models import Submission
 from maxwell.client.upload_selection import BLOCK_BYTES
-from maxwell.cluster.jobs.error_boundary import as_job_error, encodable, log, log_errors
+from maxwell.cluster.jobs.error_boundary import encodable, log, log_errors
+from maxwell.cluster.jobs.file_replicas import FileReplicas
+from maxwell.cluster.jobs.peer_files import (
+    FILES_PATH,
+    IMAGES_PATH,
+    UNREACHABLE,
+    ReplicationRequest,
+    digests_of,
+)
+from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterable
+    from collections.abc import AsyncIterator, Iterable, Sequence
+    from pathlib import Path
 
+    from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.storage.uploads import UploadStore
 
 POLL_INTERVAL_S: Final = 0.5
-BATCH_POLL_INTERVAL_S: Final = 0.05
-"""Used while a batch runs, because each job holds its slot until its results are delivered."""
 CLEANUP_S: Final = 60.0
-"""Interval between cleanups of unused job files. Losing the cluster lease resets the timer."""
+"""Interval between cleanups of unused job files."""
+FIRST_CLEANUP_S: Final = 600.0
+"""The delay after this node gains its lease, in which peers renew or fetch their replicas."""
+REPAIR_RETRY_S: Final = 10.0
 STALL_TIMEOUT_S: Final = 60.0
+SIZE_TIMEOUT_S: Final = 10.0
 WARNINGS_MAX: Final = 20
 """Maximum number of warnings stored per job; the oldest are dropped."""
-UNREACHABLE: Final = "MX2031"
-FILES_PATH: Final = "/v1/cluster/files/"
-IMAGES_PATH: Final = "/v1/cluster/images/"
-
-
-class ReplicationRequest(msgspec.Struct, frozen=True):
-    """A request for a peer to replicate files."""
-
-    digests: list[str]
-
-
-def digests_of(row: JobRow) -> list[str]:
-    """Returns the digests of the files that a job needs."""
-    submission = msgspec.json.decode(row.work, type=Submission)
-    return [*submission.files.values(), *({row.folder, row.sent} - {""})]
 
 
 class JobFiles:
@@ -56,61 +53,85 @@ class JobFiles:
     def __init__(self, member: MemberContext, uploads: UploadStore) -> None:
         self._member = member
         self._uploads = uploads
-        self._download_locks: dict[str, asyncio.Lock] = {}
-        self._pinned: set[tuple[str, str]] = set()
-        """The ID and current archive digest of each job whose files are protected from expiry."""
+        self.replicas: Final = FileReplicas(member)
+        self.results: Final = ResultDelivery(member)
+        self.deliver_results: Final = self.results.run
+        self.replicate_to: Final = self.replicas.copy_to
+        self._downloads: dict[str, asyncio.Task[None]] = {}
+        self._pinned: dict[tuple[str, str], list[str]] = {}
+        """The files that are protected from expiry, by their job's ID and current archive."""
         self.batch_templates: list[JobRow] = []
         """The templates of this node's batches, whose files queued jobs still need."""
-        self._written_back: set[str] = set()
-        """IDs of jobs whose results are written back, until the cluster store records that."""
 
-    async def fetch(self, digests: Iterable[str], *, verify: bool = False) -> None:
+    def sources_of(self, row: JobRow) -> list[str]:
+        """Returns the nodes that are likely to have a job's files, the likeliest first."""
+        reconciler = self._member.reconciler
+        holder = reconciler.holder_of(row.home)
+        return [*row.copies, holder, row.origin, row.node, reconciler.successor_of(holder)]
+
+    async def fetch(
+        self,
+        digests: Iterable[str],
+        sources: Sequence[str] = (),
+        *,
+        verify: bool = False,
+        is_exhaustive: bool = True,
+    ) -> None:
         """Downloads the files that this node lacks, and protects all of them from expiry.
+
+        A download continues if the caller is cancelled.
 
         Args:
             digests: the files.
+            sources: the nodes to ask first.
             verify: whether to check local copies and replace corrupt ones.
+            is_exhaustive: whether to ask every node if neither those nor the nearest have a file.
 
         Raises:
             MaxwellError: MX2032 if no node has a file, MX2031 if an unreachable node may have it,
                 MX2022 if this node cannot store it.
         """
         for digest in sorted(set(digests)):
-            lock = self._download_locks.setdefault(digest, asyncio.Lock())
-            try:
-                async with lock:
-                    if verify:
-                        await asyncio.to_thread(self._uploads.discard_if_corrupt, digest)
-                    if await asyncio.to_thread(self._uploads.find, digest) is None:
-                        await self._fetch_from_peers(digest)
-                    await asyncio.to_thread(self._uploads.pin, [digest])
-            finally:
-                if not lock.locked():
-                    self._download_locks.pop(digest, None)
+            if verify:
+                await asyncio.to_thread(self._uploads.discard_if_corrupt, digest)
+            if digest not in self._downloads:
+                task = asyncio.create_task(self._fetch(digest, sources, is_exhaustive))
+                task.add_done_callback(lambda task: task.cancelled() or task.exception())
+                self._downloads[digest] = task
+            await asyncio.shield(self._downloads[digest])
 
-    async def replicate_to(self, node: str, digests: list[str]) -> None:
-        """Asks a peer to replicate files."""
-        if node != self._member.name and digests:
-            body = msgspec.json.encode(ReplicationRequest(digests))
-            await self._member.relay.request(node, "POST", FILES_PATH.rstrip("/"), body)
+    async def serve(self, request: ReplicationRequest) -> None:
+        """Carries out a peer's request; raises like `fetch`."""
+        await self.fetch(request.digests, [request.source], is_exhaustive=not request.source)
+        for digest in request.undelivered:
+            await asyncio.to_thread(self._member.directories.keep_undelivered, digest)
+        for digest in request.delivered:
+            await asyncio.to_thread(self._member.directories.delete_results, digest)
 
-    async def replicate(self, row: JobRow) -> None:
-        """Copies a job's files to a peer, so that the job can restart if this node fails."""
-        is_local = self._member.reconciler.jobs.get(row.name, row).node == self._member.name
-        peers = [
-            node.name
-            for node in self._member.reconciler.nodes.values()
-            if node.name != self._member.name and node.state == "up"
-            if row.vm is None or node.runs_vms
-        ]
-        if is_local and peers:
+    async def replicate(self, row: JobRow) -> JobRow:
+        """Copies the files of a new job or batch to a peer, so that it survives this node.
+
+        Returns the row, with a warning if no peer has stored them.
+        """
+        try:
+            await self._replicate(row, digests_of(row))
+        except MaxwellError as error:
+            warning = f"failed to copy the job's files to a second node: {error.message}"
+            return self.report(row, [warning])(row)
+        return row
+
+    async def _replicate(self, row: JobRow, digests: list[str]) -> None:
+        await self.replicas.ensure(digests, row.copies)
+        vm, reconciler = row.vm, self._member.reconciler
+        if vm is None or not vm.image or row.state == "ended":
+            return
+        peer = next((name for name in reconciler.group if reconciler.nodes[name].runs_vms), "")
+        if peer and not (vm.is_implicit and row.restart == "never"):
             with suppress(MaxwellError):
-                await self.replicate_to(peers[0], digests_of(row))
-                if row.vm is not None and row.vm.image:
-                    await self._member.relay.request(peers[0], "POST", IMAGES_PATH + row.vm.image)
+                await self._member.relay.request(peer, "POST", IMAGES_PATH + vm.image)
 
-    def warn(self, row: JobRow, warnings: list[str]) -> None:
-        """Reports problems with a job's files to the operator and the submitter."""
+    def report(self, row: JobRow, warnings: list[str]) -> Amendment:
+        """Logs problems with a job's files, and returns the change that tells the submitter."""
         for warning in warnings:
             log(f"job {row.name}: {warning}")
         new = [encodable(f"node {self._member.name}: {warning}") for warning in warnings]
@@ -119,92 +140,115 @@ class JobFiles:
             older = [warning for warning in row.warnings if warning not in new]
             return replace(row, warnings=(*older, *new)[-WARNINGS_MAX:])
 
-        if new:
-            self._member.reconciler.amend(row.name, row.id, append)
+        return append
+
+    def is_responsible(self, row: JobRow) -> bool:
+        """Returns whether this node must keep a job's files on two nodes."""
+        if row.state == "ended" and self._is_up(row.node):
+            return row.node == self._member.name
+        holder = row.home if self._is_up(row.home) else self._member.reconciler.holder_of(row.home)
+        return holder == self._member.name
+
+    def _is_up(self, name: str) -> bool:
+        node = self._member.reconciler.nodes.get(name)
+        return node is not None and node.is_up
 
     async def retain(self) -> None:
-        """Keeps the files that jobs need from expiring, and periodically lets the others expire."""
+        """Keeps the files that jobs need on two nodes, and periodically lets the others expire."""
         member = self._member
-        cleanup_at_s = time.monotonic() + CLEANUP_S
+        cleanup_at_s, repair_at_s = time.monotonic() + FIRST_CLEANUP_S, 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            rows = [row for row in member.jobs.values() if row.state != "ended" or row.folder_at]
+            unsettled = member.reconciler.unsettled.values()
+            rows = [row for row in unsettled if row.state != "ended" or row.folder_at]
             rows += self.batch_templates
-            new = _referenced_digests(
-                row for row in rows if (row.id, row.folder) not in self._pinned
-            )
-            if new:
-                await asyncio.to_thread(self._uploads.pin, new)
-            self._pinned = {(row.id, row.folder) for row in rows}
+            await self._pin(rows)
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
+                cleanup_at_s = time.monotonic() + FIRST_CLEANUP_S
+                continue
+            if time.monotonic() >= cleanup_at_s:
                 cleanup_at_s = time.monotonic() + CLEANUP_S
-            elif time.monotonic() >= cleanup_at_s:
-                cleanup_at_s = time.monotonic() + CLEANUP_S
-                await asyncio.to_thread(self._uploads.unpin_except, _referenced_digests(rows))
+                needed = {*itertools.chain(*self._pinned.values())}
+                self.replicas.forget_except(needed)
+                await asyncio.to_thread(self._uploads.unpin_except, needed)
                 await asyncio.to_thread(member.directories.expire)
+            if rows and time.monotonic() >= repair_at_s and not await self._repair(rows):
+                repair_at_s = time.monotonic() + REPAIR_RETRY_S
 
-    async def deliver_results(self) -> None:
-        """Writes back the results of finished jobs that were submitted to this node."""
-        while True:
-            await asyncio.sleep(BATCH_POLL_INTERVAL_S if self.batch_templates else POLL_INTERVAL_S)
-            rows = [
-                row
-                for row in self._member.jobs.values()
-                if row.state == "ended"
-                and row.folder_at
-                and row.directory_node == self._member.name
-            ]
-            self._written_back &= {row.id for row in rows}
-            for row in rows:
-                if row.id not in self._written_back:
-                    await self._write_back(row)
+    async def _pin(self, rows: list[JobRow]) -> None:
+        pinned, new = dict[tuple[str, str], list[str]](), set[str]()
+        for row in rows:
+            key = (row.id, row.folder)
+            pinned[key] = self._pinned.get(key, [])
+            if key not in self._pinned:
+                with log_errors(f"listing the files of job {row.name}"):
+                    pinned[key] = digests_of(row)
+                new.update(pinned[key])
+        if new:
+            await asyncio.to_thread(self._uploads.pin, new)
+        self._pinned = pinned
 
-    async def _write_back(self, row: JobRow) -> None:
-        member = self._member
-        try:
-            if row.folder != row.sent:
-                await self.fetch([row.folder], verify=True)
-                with suppress(MaxwellError):  # `write_back` reports it and retains the results.
-                    await self.fetch([row.sent], verify=True)
-                write, directory = member.directories.write_back, Path(row.folder_at)
-                warnings = await asyncio.to_thread(
-                    write, row.folder, row.sent, directory, row.name, row.vm
-                )
-                self.warn(row, warnings)
-        except Exception as cause:
-            error = as_job_error(cause)
-            if error.code == UNREACHABLE and await self._may_have(row.node, row.folder):
-                return  # Retry: the results arrive when that node is back.
-            self.warn(row, [f"results not written back: {error.message}"])
-        self._written_back.add(row.id)
-        member.reconciler.amend(row.name, row.id, lambda row: replace(row, folder_at=""))
-        member.wake()
+    async def _repair(self, rows: list[JobRow]) -> bool:
+        """Renews replicas and replaces lost ones. Returns False if any is still missing."""
+        reconciler, failed = self._member.reconciler, set[str]()
+        for row in rows if reconciler.group else ():
+            digests = self._pinned[row.id, row.folder]
+            if row.state == "ended":
+                is_waiting = row.folder != row.sent and not self._is_up(row.directory_node)
+                digests = [row.folder] if is_waiting else []
+            due = [d for d in digests if d not in failed and not self.replicas.node_of(d)]
+            if not (due and self.is_responsible(row)):
+                continue
+            try:
+                await self.fetch(due, self.sources_of(row), is_exhaustive=False)
+                await self._replicate(row, due)
+            except MaxwellError:
+                failed.update(due)
+                continue
+            if row.folder != row.sent and (peer := self.replicas.node_of(row.folder)):
+                change = partial(_with_copies, row.folder, (self._member.name, peer))
+                reconciler.amend(row.name, row.id, change)
+        return not failed
 
-    async def _may_have(self, node: str, digest: str) -> bool:
-        if (row := self._member.reconciler.nodes.get(node)) is not None and row.is_removed:
+    async def may_have(self, node: str, digest: str) -> bool:
+        """Returns whether a member has a file or cannot be asked."""
+        if (row := self._member.reconciler.nodes.get(node)) is None or row.is_removed:
             return False
         try:
-            await self._size(node, digest)
+            if row.is_up:
+                await self._size(node, digest)
         except MaxwellError as error:
-            return bool(node) and error.code == UNREACHABLE
+            return error.code == UNREACHABLE
         return True
 
-    async def _fetch_from_peers(self, digest: str) -> None:
-        peers = [
-            row for row in self._member.reconciler.members.values() if row.name != self._member.name
-        ]
-        unreachable = [node.name for node in peers if not node.is_up]
-        for node in (node.name for node in peers if node.is_up):
+    async def _fetch(self, digest: str, sources: Sequence[str], is_exhaustive: bool) -> None:
+        reconciler = self._member.reconciler
+        try:
+            if await asyncio.to_thread(self._uploads.find, digest) is None:
+                others = reconciler.nodes if is_exhaustive else ()
+                await self._fetch_from_peers(digest, (*sources, *reconciler.group, *others))
+            await asyncio.to_thread(self._uploads.pin, [digest])
+        finally:
+            del self._downloads[digest]
+
+    async def _fetch_from_peers(self, digest: str, peers: Iterable[str]) -> None:
+        unreachable: list[str] = []
+        for name in dict.fromkeys(peers):
+            node = self._member.reconciler.nodes.get(name)
+            if node is None or node.is_removed or name == self._member.name:
+                continue
             try:
-                return await self._download(node, digest)
+                if node.is_up:
+                    return await self._download(name, digest)
             except InsufficientStorage:
                 raise
             except (TimeoutError, NatsError):
-                unreachable.append(node)
+                pass
             except MaxwellError as error:
-                if error.code == UNREACHABLE:
-                    unreachable.append(node)
+                if error.code != UNREACHABLE:
+                    continue
+            unreachable.append(name)
         if unreachable:
             raise NodeError(
                 f"no reachable node has the job's file with SHA-256 {digest}",
@@ -219,9 +263,8 @@ class JobFiles:
         )
 
     async def _size(self, node: str, digest: str) -> int:
-        return int(
-            (await self._member.relay.request(node, "GET", f"{FILES_PATH}{digest}/size")).body
-        )
+        relay, path = self._member.relay, f"{FILES_PATH}{digest}/size"
+        return int((await relay.request(node, "GET", path, timeout_s=SIZE_TIMEOUT_S)).body)
 
     async def _download(self, node: str, digest: str) -> None:
         size = await self._size(node, digest)
@@ -232,12 +275,9 @@ class JobFiles:
             await asyncio.to_thread(upload.finish)
 
 
-def _referenced_digests(rows: Iterable[JobRow]) -> set[str]:
-    digests: set[str] = set()
-    for row in rows:
-        with log_errors(f"listing the files of job {row.name}"):
-            digests.update(digests_of(row))
-    return digests
+def _with_copies(digest: str, nodes: tuple[str, ...], row: JobRow) -> JobRow:
+    copies = tuple(dict.fromkeys((*row.copies, *nodes)))
+    return replace(row, copies=copies) if row.folder == digest else row
 
 
 async def read_blocks(path: Path) -> AsyncIterator[bytes]:

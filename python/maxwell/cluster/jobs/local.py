@@ -13,11 +13,13 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
 from maxwell.cluster.core.discounts import net_cost
-from maxwell.cluster.core.job_status import attempt_history, encode_error
+from maxwell.cluster.core.job_status import attempt_history, encode_error, with_missing_results
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
-from maxwell.cluster.jobs.file_transfer import UNREACHABLE
+from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
+from maxwell.cluster.jobs.result_delivery import SavedResults
 from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.cluster.jobs.vms.local_vms import VmExit, resumed_config
@@ -32,7 +34,6 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.cluster.jobs.workdir_transfer import PackedDirectory
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
     from maxwell.daemon.storage.uploads import UploadStore
 
@@ -225,15 +226,18 @@ class LocalJobs:
 
     async def _start_attempt(self, row: JobRow, work: api.Submission) -> ProcessWatch:
         """Fetches a job's files, starts its process and subscribes to the process's events."""
-        await self._member.files.fetch(work.files.values())
+        files = self._member.files
+        sources = files.sources_of(row) if work.files or row.folder else ()
+        await files.fetch(work.files.values(), sources)
         settings = _process_settings(row, work)
         if row.vm is not None:
             settings["image"] = await self._member.vms.prepare(row)
         if row.folder:
-            await self._member.files.fetch([row.folder], verify=True)
+            baseline = [row.sent] if row.schema >= QUEUE_SCHEMA else []
+            await files.fetch([row.folder, *baseline], sources, verify=True)
             unpack = self._member.directories.unpack
             directory = await asyncio.to_thread(
-                unpack, row.folder, _directory_name(row.name, row.fence)
+                unpack, row.folder, _directory_name(row.name, row.fence), row.sent
             )
             self._unpacked.add(row.name)
             settings["folder"] = str(directory)
@@ -299,6 +303,7 @@ class LocalJobs:
             lambda: self._member.is_connected or name in self._reconciler.jobs
         )
         row, vm_exit, discount_ppm = self._reconciler.jobs.get(name), VmExit(), 0
+        results = SavedResults()
         if row is not None and row.fence == fence:
             discount_ppm = row.discount_ppm
             if row.vm is not None:
@@ -308,8 +313,10 @@ class LocalJobs:
                 self._reconciler.is_shutting_down = True
             if row.result_streams:
                 process = await self._member.rewards.final_status(process)
-            if row.folder:
-                await self._save_directory(row, vm_exit)
+            if row.folder and row.state in ("reserved", "running"):
+                self._unpacked.add(name)
+                save = self._member.files.results.save
+                results = await save(row, _directory_name(name, fence), vm_exit.checkpoint)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
         node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
@@ -322,7 +329,7 @@ class LocalJobs:
         self._reconciler.on_exited(
             name,
             fence,
-            exit_record,
+            with_missing_results(exit_record, results.error),
             is_lost=is_lost,
             has_failed=has_failed,
             is_final=is_final,
@@ -330,6 +337,7 @@ class LocalJobs:
             cost=net_cost(process, discount_ppm),
             checkpoint=vm_exit.checkpoint,
             event=vm_exit.event,
+            results=results.record,
         )
 
     async def _clean_up(self, name: str, fence: int) -> None:
@@ -346,20 +354,6 @@ class LocalJobs:
             self._stopping.pop((name, fence), None)
             self._attempts.record_exit(name)
 
-    async def _save_directory(self, row: JobRow, vm_exit: VmExit) -> None:
-        """Archives a job's working directory, and copies it to its home node and a VM's target."""
-        self._unpacked.add(row.name)
-        saved = await asyncio.to_thread(
-            self._member.directories.save, _directory_name(row.name, row.fence)
-        )
-        self._member.files.warn(row, saved.warnings)
-        if saved.digest:
-            self._reconciler.amend(row.name, row.id, lambda row: _with_directory(row, saved))
-            holders = () if vm_exit.checkpoint is None else vm_exit.checkpoint.holders
-            for node in {row.home, *holders}:
-                with suppress(MaxwellError):  # The node fetches it when it needs it.
-                    await self._member.files.replicate_to(node, [saved.digest])
-
     async def _kill(self, fence: int, kill: messages.Kill) -> None:
         """Asks the engine to kill a job's process; `_monitor` handles the exit."""
         self._stopping[kill.name, fence] = kill  # The attempt may not have started yet.
@@ -374,12 +368,6 @@ class LocalJobs:
         bid_ppm = _PAUSE_BID_PPM if self.is_frozen(name) else self._bids.get(name)
         with suppress(MaxwellError):  # The process has exited.
             await self._engine.request(messages.Rebid(name, bid_ppm=bid_ppm), messages.ProcessList)
-
-
-def _with_directory(row: JobRow, saved: PackedDirectory) -> JobRow:
-    if row.vm is not None and saved.warnings:
-        row = replace(row, vm=replace(row.vm, has_unsaved_files=True))
-    return replace(row, folder=saved.digest)
 
 
 def _directory_name(name: str, fence: int) -> str:

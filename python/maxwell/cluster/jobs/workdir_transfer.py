@@ -7,20 +7,22 @@ import os
 import shutil
 import tarfile
 import tempfile
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
-from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
+from maxwell.daemon.storage.stored_clock import read_clock
+from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
+from maxwell.util.archive.changes import ChangeFilter, deleted_paths
 from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
+from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import extract_all, extract_changes
-from maxwell.util.write_back.report import NOT_COPIED
+from maxwell.util.write_back.archive_reader import extract_all, extract_changes, extract_merged
+from maxwell.util.write_back.report import NOT_COPIED, PROTECTED
 from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
     from maxwell.daemon.storage.uploads import UploadStore
-    from maxwell.util.archive.skipped_paths import SkippedPaths
 
 JOBS_DIR: Final = "jobs"
 """The parent of the jobs' working directories, relative to the node's state directory."""
@@ -44,6 +45,23 @@ class PackedDirectory(NamedTuple):
 
     digest: str
     warnings: list[str]
+    error: str = ""
+    """Why the contents of some or all results are missing from it."""
+
+
+class Delivery(NamedTuple):
+    """The outcome of writing results back."""
+
+    warnings: list[str]
+    error: str = ""
+    """Why some or all results were not written."""
+    is_kept: bool = False
+    """Whether this node keeps the archive for the operator."""
+
+
+def undelivered_path(digest: str) -> Path:
+    """Returns where a node keeps an undelivered archive, relative to its state directory."""
+    return Path(JOBS_DIR, "undelivered", digest[:16], "results.tar")
 
 
 class JobDirectories:
@@ -96,8 +114,10 @@ class JobDirectories:
             ) from error
         return PackedDirectory(digest, skipped.warnings(NOT_COPIED))
 
-    def unpack(self, digest: str, name: str) -> Path:
+    def unpack(self, digest: str, name: str, baseline: str = "") -> Path:
         """Creates a fresh working directory for one attempt of a job.
+
+        `baseline` is the submitted archive, which an archive of changes needs.
 
         Raises:
             MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
@@ -107,7 +127,10 @@ class JobDirectories:
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
-            extract_all(source, directory)
+            if digest == baseline or (deleted := deleted_paths(source)) is None:
+                extract_all(source, directory)
+            else:
+                extract_merged(self._uploads.link_as(baseline, ""), source, deleted, directory)
         except (OSError, tarfile.TarError) as error:
             self.remove(name)
             raise NodeError(
@@ -115,16 +138,24 @@ class JobDirectories:
             ) from error
         return directory
 
-    def save(self, name: str) -> PackedDirectory:
-        """Archives an exited job's working directory. The digest is empty on failure."""
-        directory = self._root / name
+    def save(self, name: str, baseline: str = "") -> PackedDirectory:
+        """Archives an exited job's working directory. The digest is empty on failure.
+
+        With `baseline`, the submitted archive, only changes are stored. If there are none, the
+        digest is `baseline`.
+        """
+        directory, changes = self._root / name, None
+        with suppress(ConfigError, OSError, tarfile.TarError):  # A whole archive also serves.
+            self._uploads.discard_if_corrupt(baseline)
+            changes = ChangeFilter(self._uploads.link_as(baseline, ""))
         try:
-            digest, skipped = self._archive(directory)
-        except Exception as error:
-            reason = as_job_error(error).message
-            return PackedDirectory("", [f"results not saved: {reason}", *self._retain(directory)])
-        retained = self._retain(directory) if skipped.has_data else []
-        return PackedDirectory(digest, [*skipped.warnings("not saved"), *retained])
+            digest, skipped = self._archive(directory, changes=changes)
+        except Exception as cause:
+            error = f"results not saved: {as_job_error(cause).message}"
+            return PackedDirectory("", [error, *self._retain(directory)], error)
+        error = skipped.failure("some results not saved")
+        warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
+        return PackedDirectory(digest or baseline, warnings, error)
 
     def remove(self, name: str) -> None:
         """Removes a working directory."""
@@ -132,11 +163,11 @@ class JobDirectories:
 
     def write_back(
         self, digest: str, baseline: str, directory: Path, job: str, vm: VmJob | None = None
-    ) -> list[str]:
-        """Writes a job's changes to the directory it was submitted from, and returns warnings.
+    ) -> Delivery:
+        """Writes a job's changes to the directory it was submitted from.
 
         Args:
-            digest: the archive of the job's final directory.
+            digest: the archive of the job's changes or final directory.
             baseline: the archive that was submitted.
             directory: the destination.
             job: the job's name, which is appended to the names of conflicting files.
@@ -146,7 +177,7 @@ class JobDirectories:
             UploadError: MX2022 if the final archive is missing.
         """
         source = self._uploads.link_as(digest, "results.tar")
-        warnings: list[str] = []
+        warnings, failed = list[str](), SkippedPaths()
         try:
             if not os.path.lexists(directory):
                 directory.mkdir(mode=0o700)
@@ -160,24 +191,49 @@ class JobDirectories:
                 reuses_conflict_copies=True,
             )
             reported, is_complete = extract_changes(
-                source, submitted, directory, policy, protected=vm.excluded if vm else ()
+                source,
+                submitted,
+                directory,
+                policy,
+                protected=vm.excluded if vm else (),
+                deleted=deleted_paths(source),
+                failed=failed,
             )
-        except Exception as error:
-            reason = as_job_error(error).message
-            return [f"results not written back: {reason}", *self._retain(source)]
-        return warnings + reported + ([] if is_complete else self._retain(source))
+            error = failed.failure("some results not written back", PROTECTED)
+        except Exception as cause:
+            error = f"results not written back: {as_job_error(cause).message}"
+            reported, is_complete = [error], False
+        kept = [] if is_complete else self._retain(source)
+        return Delivery(warnings + reported + kept, error, bool(kept))
+
+    def keep_undelivered(self, digest: str) -> None:
+        """Moves an archive to `undelivered_path`; raises `UploadError` (MX2022) if it cannot."""
+        target = self._root.parent / undelivered_path(digest)
+        if not (target.exists() or self._retain(self._uploads.link_as(digest, ""), target)):
+            raise UploadError("failed to keep the results: the disk is full")
+        self.delete_results(digest)
+
+    def delete_results(self, digest: str) -> None:
+        """Deletes an archive of changes. Any other file may be shared, and expires instead."""
+        with suppress(UploadError, OSError, tarfile.TarError):
+            if deleted_paths(self._uploads.link_as(digest, "")) is not None:
+                self._uploads.delete(digest)
 
     def expire(self) -> None:
         """Deletes undelivered results that are too old or whose space is needed, oldest first."""
-        oldest_s = time.time() - RETAIN_DAYS * 86_400
+        clock = read_clock(self._root.parent)
         retained = sorted((path.stat().st_mtime, path) for path in self._undelivered.glob("*"))
         for modified_s, path in retained:
-            if modified_s < oldest_s or self._is_disk_low():
+            if clock.age_s(modified_s) > RETAIN_DAYS * 86_400 or self._is_disk_low():
                 remove_tree(path)
 
     def _archive(
-        self, directory: Path, selection: VmDirectoryFilter | None = None
+        self,
+        directory: Path,
+        selection: VmDirectoryFilter | None = None,
+        changes: ChangeFilter | None = None,
     ) -> tuple[str, SkippedPaths]:
+        """Stores an archive and returns its digest, which is empty if `changes` finds none."""
         self._root.mkdir(mode=0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
             skipped = write_archive(
@@ -187,10 +243,13 @@ class JobDirectories:
                 self._root.parent.stat(),
                 is_excluded=selection and selection.is_excluded,
                 replaced=selection and selection.replaced,
+                is_unchanged=changes and changes.is_unchanged,
             )
+            if changes is not None and not changes.finish(out):
+                return "", skipped
             return self._uploads.add_pinned(Path(out.name)), skipped
 
-    def _retain(self, path: Path) -> list[str]:
+    def _retain(self, path: Path, target: Path | None = None) -> list[str]:
         """Keeps results that could not be delivered, and returns a warning with their location.
 
         Returns an empty list if they cannot be kept, for example because disk space is low.
@@ -198,7 +257,8 @@ class JobDirectories:
         with suppress(OSError):
             if path.exists() and not path.is_symlink() and not self._is_disk_low():
                 self._undelivered.mkdir(mode=0o700, parents=True, exist_ok=True)
-                target = Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
+                target = target or Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
+                target.parent.mkdir(mode=0o700, exist_ok=True)
                 (os.rename if path.is_dir() else os.link)(path, target)
                 return [f"the complete results are kept for {RETAIN_DAYS} days in {target}"]
         return []

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-_END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
+END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
 def write_archive(
@@ -28,6 +28,7 @@ def write_archive(
     *,
     is_excluded: Callable[[TreeEntry], bool] | None = None,
     replaced: Mapping[str, bytes] | None = None,
+    is_unchanged: Callable[[tarfile.TarInfo], bool] | None = None,
 ) -> SkippedPaths:
     """Archives a directory. Equal trees give equal archives; hard links become copies.
 
@@ -38,6 +39,7 @@ def write_archive(
         state: the node's state directory, which is never archived.
         is_excluded: selects entries to omit. If it raises `OSError`, the omission is reported.
         replaced: content to store instead of the entry at a path, with a modification time of 0.
+        is_unchanged: selects members to omit, without omitting the contents of a directory.
 
     Raises:
         OSError: the root cannot be read, or the archive cannot be written.
@@ -54,9 +56,11 @@ def write_archive(
                 else:
                     member = tarfile.TarInfo(f"./{entry.path}")
                     member.size = len(content)
+                if is_unchanged is not None and is_unchanged(member):
+                    continue
                 header = member.tobuf(tarfile.PAX_FORMAT)
                 padding = -member.size % tarfile.BLOCKSIZE
-                if start + len(header) + member.size + padding + len(_END_MARKER) > bytes_max:
+                if start + len(header) + member.size + padding + len(END_MARKER) > bytes_max:
                     raise OSError(errno.EFBIG, f"over the limit of {size_text(bytes_max)}")
                 out.write(header)
                 if content is not None:
@@ -70,7 +74,7 @@ def write_archive(
                 skipped.add(entry.path, error)
                 out.seek(start)
                 out.truncate()
-    out.write(_END_MARKER)
+    out.write(END_MARKER)
     out.flush()
     return skipped
 
@@ -90,6 +94,11 @@ def is_larger_than(
             for entry in walk(fd, SkippedPaths().add, state=state, is_excluded=is_excluded)
         )
         return any(total > bytes_max for total in itertools.accumulate(sizes))
+
+
+def file_mode(mode: int) -> int:
+    """Returns the permissions that a regular file gets when it is extracted."""
+    return mode & 0o755 | 0o600
 
 
 def _member(entry: TreeEntry, root: str) -> tarfile.TarInfo:

@@ -33,6 +33,11 @@ class SkippedPaths:
         """Whether file contents were skipped, as opposed to only links and special files."""
         return bool(self._counts.keys() - {OUTSIDE_LINK, SPECIAL_FILE})
 
+    def failure(self, prefix: str, *intended: str) -> str:
+        """Says why file contents were skipped, except for `intended` reasons; empty if none was."""
+        reasons = sorted(self._counts.keys() - {OUTSIDE_LINK, SPECIAL_FILE, *intended})
+        return f"{prefix}: {', '.join(reasons)}" if reasons else ""
+
     def warnings(self, prefix: str) -> list[str]:
         """Returns one warning per reason."""
         lines: list[str] = []

@@ -15,6 +15,7 @@ import zlib
 from contextlib import closing
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from maxwell.util.archive.directory_tarball import file_mode
 from maxwell.util.archive.directory_walk import open_directory
 from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.util.user_file_io import CHUNK_BYTES
@@ -58,6 +59,18 @@ def extract_all(source: Path, root: Path) -> Manifest:
         return manifest
 
 
+def extract_merged(baseline: Path, changes: Path, deleted: Iterable[str], root: Path) -> None:
+    """Like `extract_all`, for an archive together with later changes and deletions."""
+    writer = WriteBack(str(root), Baseline(), Policy("new", applies_deletions=False), Report())
+    with tarfile.open(baseline, "r:") as old, tarfile.open(changes, "r:") as new:
+        merged = {path: (tar, member) for tar in (old, new) for path, member in _members(tar)}
+        for path in deleted:
+            merged.pop(path, None)
+        for path, (archive, member) in merged.items():
+            _put(archive, member, path, writer)
+        writer.commit()
+
+
 def extract_changes(
     source: Path,
     before: Path | Manifest,
@@ -67,12 +80,13 @@ def extract_changes(
     protected: Iterable[str] = (),
     is_origin: bool = True,
     deleted: Iterable[str] | None = None,
+    failed: SkippedPaths | None = None,
 ) -> tuple[list[str], bool]:
     """Writes back the differences between a job's final archive and the one that it received.
 
     Unless `root` is the directory that was archived (`is_origin`), a file that is missing from it
     does not count as deleted. If `source` omits unchanged files, `deleted` must list the job's
-    deletions.
+    deletions. `failed` receives the paths that could not be written.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -91,7 +105,7 @@ def extract_changes(
     )
     if not is_origin:
         baseline.absent = set(baseline.copied)
-    writer, failed = WriteBack(str(root), baseline, policy, Report()), SkippedPaths()
+    writer, failed = WriteBack(str(root), baseline, policy, Report()), failed or SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         missing = before.keys() - _manifest(archive).keys()
         # `tarfile` takes a truncated header for the end, and the rest would look deleted.
@@ -113,7 +127,7 @@ def manifest_entry(entry: TreeEntry) -> ManifestEntry:
     if kind == stat.S_IFLNK:
         return (kind, os.readlink(entry.name, dir_fd=entry.parent_fd))
     if kind == stat.S_IFREG:
-        return (kind, status.st_size, status.st_mtime, _file_mode(status.st_mode))
+        return (kind, status.st_size, status.st_mtime, file_mode(status.st_mode))
     return (kind,)
 
 
@@ -145,7 +159,7 @@ def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: W
         with content, closing(writer.stage_file(path)) as file:
             while chunk := content.read(CHUNK_BYTES):
                 file.write(memoryview(chunk))
-            writer.put_file(path, file, _file_mode(member.mode), _nanoseconds(member.mtime))
+            writer.put_file(path, file, file_mode(member.mode), _nanoseconds(member.mtime))
     else:
         raise OSError(errno.EINVAL, SPECIAL_FILE)
 
@@ -163,7 +177,7 @@ def _describe(member: tarfile.TarInfo) -> ManifestEntry:
         return (stat.S_IFDIR,)
     if member.issym():
         return (stat.S_IFLNK, member.linkname)
-    return (stat.S_IFREG, member.size, member.mtime, _file_mode(member.mode))
+    return (stat.S_IFREG, member.size, member.mtime, file_mode(member.mode))
 
 
 def _fingerprint(entry: ManifestEntry) -> Fingerprint:
@@ -177,10 +191,6 @@ def _fingerprint(entry: ManifestEntry) -> Fingerprint:
             return Fingerprint(kind)
         case _:
             raise ValueError("invalid list of uploaded files")
-
-
-def _file_mode(mode: int) -> int:
-    return mode & 0o755 | 0o600
 
 
 def _nanoseconds(seconds: float) -> int:

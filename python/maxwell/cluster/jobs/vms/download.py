@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from nats.errors import Error as NatsError
 
-from maxwell.cluster.jobs.file_transfer import UNREACHABLE
+from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.workdir_transfer import FREE_BYTES_MIN
 from maxwell.errors import NodeError
 from maxwell.util.user_file_io import size_text

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.jobs.file_transfer import IMAGES_PATH, UNREACHABLE
+from maxwell.cluster.jobs.peer_files import IMAGES_PATH, UNREACHABLE
 from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError, VmError
@@ -22,6 +22,8 @@ from maxwell.vm.images.names import DEFAULT_NAME
 from maxwell.vm.images.staging import staging_directory
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.api.models import Submission
     from maxwell.cluster.jobs.member_interface import MemberContext
 
@@ -72,16 +74,18 @@ class VmImages:
         self._member = member
         self._downloads: dict[str, asyncio.Task[store.Image]] = {}
 
-    async def fetch(self, digest: str) -> store.Image:
+    async def fetch(self, digest: str, sources: Sequence[str] = ()) -> store.Image:
         """Returns an image, downloading it if the local copy is missing or corrupt.
+
+        The nodes in `sources` are asked first.
 
         Raises:
             MaxwellError: MX2102 if no node has it, MX2031 if an unreachable node may have it,
                 MX2035 or MX2104 if this node cannot store it.
         """
-        return await asyncio.shield(self.prefetch(digest))
+        return await asyncio.shield(self.prefetch(digest, sources))
 
-    def prefetch(self, digest: str) -> asyncio.Task[store.Image]:
+    def prefetch(self, digest: str, sources: Sequence[str] = ()) -> asyncio.Task[store.Image]:
         """Starts downloading an image, unless a download is in progress."""
 
         def forget(task: asyncio.Task[store.Image]) -> None:
@@ -90,15 +94,17 @@ class VmImages:
                 task.exception()  # There may be no waiter.
 
         if digest not in self._downloads:
-            self._downloads[digest] = asyncio.create_task(self._find_or_download(digest))
+            self._downloads[digest] = asyncio.create_task(self._find_or_download(digest, sources))
             self._downloads[digest].add_done_callback(forget)
         return self._downloads[digest]
 
-    async def _find_or_download(self, digest: str) -> store.Image:
+    async def _find_or_download(self, digest: str, sources: Sequence[str]) -> store.Image:
         with suppress(VmError):
             return await local_image(digest)
         members = self._member.reconciler.members.values()
         peers = [row for row in members if row.name != self._member.name and row.schema_max > 2]
+        nearest = self._member.reconciler.group
+        peers.sort(key=lambda node: (node.name not in sources, node.name not in nearest))
         unreachable = [node.name for node in peers if not node.is_up]
         for node in (node.name for node in peers if node.is_up):
             try:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
-from maxwell.cluster.jobs.file_transfer import digests_of
+from maxwell.cluster.jobs.peer_files import digests_of
 from maxwell.cluster.jobs.vms.backends import prepare_host, require_compatible
 from maxwell.cluster.jobs.vms.checkpoint_store import PARTIAL_SUFFIX, CheckpointFile, check_listing
 from maxwell.cluster.jobs.vms.download import download, require_space
@@ -105,13 +105,13 @@ class VmReceiver:
 
     async def _receive(self, request: VmTransfer) -> None:
         member = self._member
-        row = member.jobs.get(request.name)
+        row = await member.load_job(request.name)
         if row is None or row.vm is None or row.id != request.job_id:
             raise NodeError(f"node {member.name} does not know job {request.name}", code="MX2002")
         await prepare_host(row)
         await require_compatible(row, request.backend)
-        image = await self._images.fetch(request.image)
-        await member.files.fetch(digests_of(row))
+        image = await self._images.fetch(request.image, [request.source])
+        await member.files.fetch(digests_of(row), [request.source])
         if request.files:
             await self._download(request, row.vm.memory_max_bytes + OVERHEAD_BYTES_MAX)
             pin_image(image.path, self._store.path(request.checkpoint_id))

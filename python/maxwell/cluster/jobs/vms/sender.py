@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.jobs.file_transfer import UNREACHABLE
+from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.vms.backends import backend_for
 from maxwell.cluster.jobs.vms.checkpoint_store import list_files, new_id
 from maxwell.cluster.jobs.vms.download import transfer_timeout_s

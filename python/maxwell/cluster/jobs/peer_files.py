@@ -1,0 +1,40 @@
+"""The requests with which nodes store and release files on each other."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.models import Submission
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.transport.relay import Relay
+
+UNREACHABLE: Final = "MX2031"
+FILES_PATH: Final = "/v1/cluster/files/"
+IMAGES_PATH: Final = "/v1/cluster/images/"
+
+
+class ReplicationRequest(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A request for a peer to change its copies. Older nodes read only `digests`."""
+
+    digests: list[str]
+    """Files to download, and to retain for at least an hour."""
+    source: str = ""
+    """A node that has them."""
+    delivered: list[str] = []
+    """Archives of results to delete."""
+    undelivered: list[str] = []
+    """Archives of results to keep for the operator, because they will not be delivered."""
+
+    async def send(self, relay: Relay, node: str) -> None:
+        """Returns once `node` has carried out the request; raises like `Relay.request`."""
+        await relay.request(node, "POST", FILES_PATH.rstrip("/"), msgspec.json.encode(self))
+
+
+def digests_of(row: JobRow) -> list[str]:
+    """Returns the digests of the files that a job needs."""
+    submission = msgspec.json.decode(row.work, type=Submission)
+    return [*submission.files.values(), *({row.folder, row.sent} - {""})]

@@ -1,0 +1,209 @@
+"""Takes a job's results from the node that ran it to the directory that it was submitted from."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core.job_status import result_nodes, with_missing_results
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
+from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
+from maxwell.cluster.jobs.workdir_transfer import RETAIN_DAYS, Delivery, undelivered_path
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.actions import Amendment
+    from maxwell.cluster.core.state_schema import JobRow, VmCheckpoint
+    from maxwell.cluster.jobs.member_interface import MemberContext
+
+POLL_INTERVAL_S: Final = 0.5
+BUSY_POLL_INTERVAL_S: Final = 0.05
+"""Used while a batch runs, because each job holds its slot until its results are delivered."""
+RETRY_MS: Final = 2_000
+
+
+class SavedResults(NamedTuple):
+    """The files that an attempt has left."""
+
+    record: Amendment | None = None
+    """Adds them to the job's row, if the cluster accepts the attempt's exit."""
+    error: str = ""
+    """Why some are missing."""
+
+
+class ResultDelivery:
+    """Saves, writes back and finally deletes the archives of jobs' results."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._finished: dict[str, JobRow | None] = {}
+        """Deliveries that the store has yet to record: the row, if its archive can then go."""
+        self._retry_at_ms: dict[str, int] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def save(
+        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None
+    ) -> SavedResults:
+        """Archives an attempt's directory, and copies it to a second node and to a VM's target."""
+        member = self._member
+        baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
+        saved = await asyncio.to_thread(member.directories.save, directory, baseline)
+        copies, warnings = [member.name], list(saved.warnings)
+        if saved.digest not in ("", row.sent):
+            warnings += await self._replicate(row, saved.digest)
+            copies.append(member.files.replicas.node_of(saved.digest))
+            for node in () if checkpoint is None else checkpoint.holders:
+                with suppress(MaxwellError):  # The node fetches it when it needs it.
+                    await member.files.replicas.copy_to(node, [saved.digest])
+                    copies.append(node)
+        add_warnings = member.files.report(row, warnings)
+        error = saved.error or ("" if row.vm is None else row.vm.results_error)
+
+        def record(row: JobRow) -> JobRow:
+            if row.vm is not None and saved.warnings:
+                row = replace(row, vm=replace(row.vm, has_unsaved_files=True))
+            if row.vm is not None:
+                row = replace(row, vm=replace(row.vm, results_error=error if checkpoint else ""))
+            if saved.digest:
+                nodes = tuple(dict.fromkeys(filter(None, copies)))
+                row = replace(row, folder=saved.digest, copies=nodes)
+            return add_warnings(row)
+
+        return SavedResults(record, error)
+
+    async def _replicate(self, row: JobRow, digest: str) -> list[str]:
+        """Copies an archive to a peer, waiting out a lost connection. Returns warnings."""
+        member, reconciler = self._member, self._member.reconciler
+        while True:
+            try:
+                await member.files.replicas.ensure([digest], [row.directory_node])
+            except MaxwellError as error:
+                is_online = member.relay.is_connected and reconciler.has_lease(member.now_ms())
+                if is_online:
+                    return [f"failed to copy the results to a second node: {error.message}"]
+                await asyncio.sleep(POLL_INTERVAL_S)
+            else:
+                return []
+
+    async def run(self) -> None:
+        """Delivers the results of finished jobs, until cancelled."""
+        member, is_busy = self._member, False
+        while True:
+            await asyncio.sleep(BUSY_POLL_INTERVAL_S if is_busy else POLL_INTERVAL_S)
+            if not member.is_connected:
+                continue
+            carried = [row for row in member.reconciler.unsettled.values() if row.folder_at]
+            is_busy = bool(member.files.batch_templates) or any(
+                row.batch and row.directory_node == member.name for row in carried
+            )
+            ended = {row.id: row for row in carried if row.state == "ended"}
+            self._delete([self._finished.pop(id_) for id_ in self._finished.keys() - ended.keys()])
+            now_ms = member.now_ms()
+            self._retry_at_ms = {id_: ms for id_, ms in self._retry_at_ms.items() if ms > now_ms}
+            for id_, row in ended.items():
+                if id_ in self._finished or id_ in self._retry_at_ms:
+                    continue
+                if row.directory_node == member.name:
+                    await self._write_back(row)
+                elif self._must_close(row):
+                    await self._abandon(row, f"node {row.directory_node} was removed")
+
+    def _must_close(self, row: JobRow) -> bool:
+        """Returns whether this node must end a delivery for which waiting has no use."""
+        reconciler = self._member.reconciler
+        node = reconciler.nodes.get(row.directory_node)
+        if node is None or node.is_up or not (node.is_removed or row.folder == row.sent):
+            return False
+        return self._member.files.is_responsible(row)
+
+    async def _write_back(self, row: JobRow) -> None:
+        member, delivery = self._member, Delivery([])
+        try:
+            if row.folder != row.sent:
+                sources = member.files.sources_of(row)
+                await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)
+                with suppress(MaxwellError):  # `write_back` reports it and retains the results.
+                    await member.files.fetch([row.sent], sources, verify=True)
+                write, directory = member.directories.write_back, Path(row.folder_at)
+                delivery = await asyncio.to_thread(
+                    write, row.folder, row.sent, directory, row.name, row.vm
+                )
+        except Exception as cause:
+            error = as_job_error(cause)
+            if error.code == UNREACHABLE and await self._may_arrive(row):
+                self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
+            else:
+                await self._abandon(row, error.message)
+            return
+        if delivery.error and not delivery.is_kept:
+            delivery.warnings.extend(await self._keep(row))
+        self._finish(row, delivery)
+
+    async def _may_arrive(self, row: JobRow) -> bool:
+        """Returns whether a peer has a job's results, or may have them when it returns."""
+        for node in {*result_nodes(row)} - {self._member.name}:
+            if await self._member.files.may_have(node, row.folder):
+                return True
+        return False
+
+    async def _abandon(self, row: JobRow, reason: str) -> None:
+        if row.folder == row.sent:
+            self._finish(row, Delivery([]))
+        else:
+            error = f"results not written back: {reason}"
+            self._finish(row, Delivery([error, *await self._keep(row)], error))
+
+    async def _keep(self, row: JobRow) -> list[str]:
+        """Asks a node that has a job's results to keep them; returns a warning that says where."""
+        for name in result_nodes(row):
+            node = self._member.reconciler.nodes.get(name)
+            if node is not None and node.is_up and node.schema_max >= QUEUE_SCHEMA:
+                with suppress(MaxwellError):
+                    await self._send(name, ReplicationRequest([], undelivered=[row.folder]))
+                    where = f"on node {name} in STATE/{undelivered_path(row.folder)}"
+                    return [f"the complete results are kept for {RETAIN_DAYS} days {where}"]
+        return []
+
+    def _finish(self, row: JobRow, delivery: Delivery) -> None:
+        member = self._member
+        add_warnings = member.files.report(row, delivery.warnings)
+        is_deletable = row.folder != row.sent and (delivery.is_kept or not delivery.error)
+        self._finished[row.id] = row if is_deletable else None
+        member.reconciler.amend(row.name, row.id, partial(_closed, add_warnings, delivery.error))
+        member.wake()
+
+    def _delete(self, rows: list[JobRow | None]) -> None:
+        """Deletes archives on all nodes. A copy on an unreachable node expires instead."""
+        digests = defaultdict[str, list[str]](list)
+        for row in filter(None, rows):
+            for node in {self._member.name, *row.copies}:
+                digests[node].append(row.folder)
+        for node, delivered in digests.items():
+            task = asyncio.create_task(self._delete_on(node, delivered))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    async def _delete_on(self, node: str, digests: list[str]) -> None:
+        with log_errors("deleting delivered results"), suppress(MaxwellError):
+            await self._send(node, ReplicationRequest([], delivered=digests))
+
+    async def _send(self, node: str, request: ReplicationRequest) -> None:
+        if node == self._member.name:
+            await self._member.files.serve(request)
+        else:
+            await request.send(self._member.relay, node)
+
+
+def _closed(add_warnings: Amendment, error: str, row: JobRow) -> JobRow:
+    """Returns a job's row with the outcome of its delivery, unless it already has one."""
+    if not row.folder_at:
+        return row
+    ending = with_missing_results(row.ending, error)
+    return add_warnings(replace(row, folder_at="", ending=ending))
