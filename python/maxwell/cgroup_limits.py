@@ -8,8 +8,10 @@ does not exist, and the mount root is the process's cgroup.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from fractions import Fraction
 from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -18,7 +20,6 @@ from maxwell.energy.host_paths import HostPaths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 NO_LIMIT_BYTES: Final = 1 << 62
 """Threshold for "unlimited", which cgroup v1 reports as a value just below 2^63."""
@@ -48,6 +49,14 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
         if len(quota) == 2 and min(quota) > 0:
             cores.append(Fraction(*quota))
     return GroupLimits(memory_bytes=min(memory, default=None), cores=min(cores, default=None))
+
+
+def available_memory_bytes() -> int:
+    """Returns the memory that the machine can provide without swapping."""
+    with suppress(OSError, IndexError, ValueError):
+        fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
+        return int(fields[0]) << 10
+    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def task_limits() -> Iterator[tuple[int, int]]:

@@ -1,7 +1,8 @@
 """A seeded, single-threaded cluster simulation that runs the real reconciler.
 
 Only the store's compare-and-set is reliable. Requests and replies are lost or delayed, nodes pause,
-crash and restart, and clocks drift.
+crash and restart, and clocks drift. With every third seed, the nodes behave as in a cluster that is
+still being upgraded: they watch all rows and have no queue.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from random import Random
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 
 END_MS = 600_000
 
@@ -66,10 +67,14 @@ class Node:
             name=self.name,
             id=f"id-{self.name}",
             epoch=0,
+            cells=self.simulation.cells,
+            schema_max=SCHEMA_VERSION if self.simulation.is_upgraded else 3,
             headroom_mw=self.simulation.rng.randrange(9_000),
         )
+        self.core.assignment.has_queue = True
         self.boot_token = object()
         self.sent_deadline_ms = 0
+        self.group: set[str] = set()
         for (name, fence), process in self.processes.items():
             if not process.has_ended:
                 self.core.adopt(name, name, fence)
@@ -82,17 +87,88 @@ class Node:
         return int(self.simulation.now * self.rate) + self.offset
 
     def on_update(self, kind: str, name: str, row: NodeRow | JobRow, revision: int) -> None:
-        if isinstance(row, NodeRow):
+        if kind == "member":
+            self.core.on_announcement(row, revision, self.now)
+        elif kind == "node":
             self.core.on_node_update(row, revision, self.now)
         else:
-            self.core.on_job_update(name, row, revision, self.now)
+            self.core.watch.on_found(name, row, revision, self.now)
+
+    def watches(self, kind: str, name: str) -> bool:
+        is_watched = kind == "node" and name in (self.name, *self.core.group)
+        return is_watched or not self.core.is_upgraded
+
+    @property
+    def is_online(self) -> bool:
+        is_away = self.is_dead or self.is_stopped or self.is_partitioned
+        return self.simulation.is_store_up and not is_away
+
+    def receive(self, handle: Callable[..., object], name: str, row: JobRow, revision: int) -> None:
+        """Delivers a notification or the result of a read, unless the network loses it."""
+        simulation, boot_token = self.simulation, self.boot_token
+
+        def deliver() -> None:
+            is_valid = boot_token is self.boot_token and simulation.store.revision >= revision
+            if is_valid and self.is_online and simulation.rng.random() > 5 * simulation.loss_rate:
+                handle(name, row, revision, self.now)
+
+        simulation.schedule(simulation.delay(), deliver)
+
+    def scan(self, core: Reconciler) -> None:
+        if core is not self.core:
+            return
+        if not self.is_online:
+            core.watch.reload()
+        for (kind, name), (row, revision) in self.simulation.store.rows.items():
+            if kind == "job" and self.is_online:
+                self.on_update(kind, name, row, revision)
+        core.watch.on_scanned()
+
+    def pull(self) -> list[actions.Action]:
+        queue, core = self.simulation.queue, self.core
+        if not (queue and self.is_online and core.may_assign(self.now)):
+            return []
+        if core.queue.pull_mode(self.now) is None:
+            return []
+        message = next(iter(queue))
+        queue[message] += 1
+        if stored := self.simulation.store.rows.get(("job", message.name)):
+            core.on_job_update(message.name, *stored, self.now)
+        taken = core.queue.take(message, queue[message], self.now)
+        if taken is not None:
+            del queue[message]
+        return taken or []
+
+    def execute_lookup(self, action: actions.Action) -> None:
+        """Executes the actions that spread rows without changing them."""
+        simulation = self.simulation
+        match action:
+            case actions.ScanJobs():
+                simulation.schedule(1_000, lambda core=self.core: self.scan(core))
+            case _ if not self.is_online or simulation.rng.random() < simulation.loss_rate:
+                pass
+            case actions.Announce(row, revision) if revision <= simulation.store.revision:
+                for node in simulation.nodes:
+                    simulation.deliver_update(node, "member", row, revision)
+            case actions.Notify(names, row, revision):
+                for node in simulation.nodes:
+                    if node.name in names:
+                        node.receive(node.core.on_job_update, row.name, row, revision)
+            case actions.ReadJob(name) if stored := simulation.store.rows.get(("job", name)):
+                self.receive(self.core.watch.on_read, name, *stored)
+            case actions.Enqueue():
+                simulation.queue.setdefault(action, 0)
 
     def reconcile(self) -> None:
         if self.is_dead or self.is_stopped:
             return
-        actions = self.core.reconcile(self.now)
+        actions = self.core.reconcile(self.now) + self.pull()
         if self.core.lease.until_ms != self.sent_deadline_ms:
             self.lease, self.sent_deadline_ms = self.core.lease, self.core.lease.until_ms
+        for name in {*self.core.group} - self.group:  # A new watch starts with the latest row.
+            if stored := self.simulation.store.rows.get(("node", name)):
+                self.simulation.deliver_update(self, "node", *stored)
+        self.group = {*self.core.group}
         for action in actions:
             self.execute(action)
         self.simulation.check()
@@ -126,6 +202,8 @@ class Node:
                     self.core.on_exited(name, fence, "stopped")
             case actions.Renew(name, epoch):
                 self.processes[name, self.core.attempts[name].fence].epoch = epoch
+            case _:
+                self.execute_lookup(action)
 
     def running(self) -> Iterator[tuple[str, int, Process]]:
         """Yields the processes allowed to run, checking the lease even just after a resume."""
@@ -164,11 +242,15 @@ class Node:
 
 class Simulation:
     node_class = Node
+    cells = 2
 
     def __init__(
         self, seed: int, *, nodes: int = 4, jobs: int = 12, long_delays: bool = False
     ) -> None:
         self.rng = Random(seed)
+        self.is_upgraded = seed % 3 != 2
+        self.queue: dict[actions.Enqueue, int] = {}
+        """The work queue's messages, and how often each was delivered."""
         self.long_delays = long_delays
         self.now = 0
         self.store = FakeStore()
@@ -229,7 +311,8 @@ class Simulation:
             revision = self.store.write(kind, action.row, action.last)
             if revision is not None:
                 for other in self.nodes:
-                    self.deliver_update(other, kind, action.row, revision)
+                    if other.watches(kind, action.row.name):
+                        self.deliver_update(other, kind, action.row, revision)
             is_lost = self.rng.random() < self.loss_rate
             self.schedule(
                 5_000 if is_lost else self.delay(), lambda: reply(None if is_lost else revision)
@@ -257,7 +340,7 @@ class Simulation:
             return
         home = self.rng.choice(available)
         row = self.new_job(name, home.name)
-        action = home.core.submit(row, home.core.pick_node(row))
+        action = home.core.submit(row, home.core.assignment.first_node(row))
         if action is not None:
             self.send(home, action)
         self.schedule(20_000, lambda: self.retry_submit(name))
@@ -268,6 +351,7 @@ class Simulation:
             id=name,
             home=home,
             work="{}",
+            batch=self.rng.choice(["", "j"]),
             restart=self.rng.choice(["never", "lost"]),
             grants=tuple(f"{name}-{i}" for i in range(40)),
         )

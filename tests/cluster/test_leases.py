@@ -45,6 +45,7 @@ def test_long_delays_cause_no_concurrent_attempts(seed):
 def test_rejoining_node_reclaims_jobs_individually(seed, monkeypatch):
     """A peer's takeover write may arrive long after the partitioned node returns."""
     monkeypatch.setattr(Simulation, "job_duration_ms", lambda _: 10_000_000)
+    monkeypatch.setattr(Simulation, "cells", 10)
     simulation = Simulation(seed, jobs=30, long_delays=True)
     simulation.delay_rate = 0.15
     simulation.schedule_partitions(580_000)

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from maxwell.cluster.core import actions
+from maxwell.cluster.core.membership import NameClaim
 from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_cache import NameClaim
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 
@@ -31,7 +31,7 @@ def test_first_name_claim_wins(*, is_first: bool) -> None:
     node.on_write_result(write, 3, 1)
     if is_first:
         node.on_node_update(OTHER, 4, 1)
-    (action,) = node.reconcile(2)
+    (action,) = [a for a in node.reconcile(2) if isinstance(a, actions.Start | actions.WriteJob)]
     assert isinstance(action, actions.Start) == is_first
     if isinstance(action, actions.WriteJob):
         assert action.row.state == "ended"
@@ -41,11 +41,11 @@ def test_first_name_claim_wins(*, is_first: bool) -> None:
 def test_fenced_node_releases_names() -> None:
     node = Reconciler("a", "id-a", rng=Random(1))
     node.on_node_update(OTHER, 1, 0)
-    assert node.name_claims["same"] == NameClaim("b", 1)
+    assert node.membership.name_claims["same"] == NameClaim("b", 1)
     node.on_node_update(
         NodeRow(name="b", id="id-b", epoch=1, state="fenced", bound=("same",)), 2, 0
     )
-    assert node.name_claims == {}
+    assert node.membership.name_claims == {}
 
 
 def test_free_local_core_is_preferred_unless_peer_is_cheaper() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from random import Random
 
-from maxwell.cluster.core.actions import Start
+from maxwell.cluster.core.actions import Start, WriteNode
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 
@@ -28,7 +28,8 @@ def test_burst_of_jobs_is_spread_across_nodes() -> None:
         )
         reconciler.on_node_update(reconciler.metrics, 1, 0)
     for action in reconciler.reconcile(0):
-        reconciler.on_write_result(action, 2, 0)  # The first heartbeat acquires a lease.
+        if isinstance(action, WriteNode):
+            reconciler.on_write_result(action, 2, 0)  # The first heartbeat acquires a lease.
     assigned: Counter[str] = Counter()
     for number in range(24):
         job = JobRow(name=f"j{number}", id=f"j{number}", home="a", work="{}", grants=("grant",))

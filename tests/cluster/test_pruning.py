@@ -1,35 +1,35 @@
-"""Nodes delete only the finished jobs that are the oldest in the whole cluster."""
+"""A node deletes only its own oldest finished jobs, and drops other nodes' jobs from its cache."""
 
-import asyncio
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
-from maxwell.cluster import member
+from maxwell.cluster.core import job_watch
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow
 
 
-@pytest.mark.parametrize(("node", "expected"), [("a", ["a1", "a2"]), ("b", ["b1"])])
-def test_node_deletes_only_its_share_of_the_oldest_jobs(monkeypatch, node, expected):
-    monkeypatch.setattr(member, "FINISHED_JOBS_MAX", 2)
-    reconciler, deleted = Reconciler(node, "id", rng=Random(1)), []
-    # Job b2 is submitted first and finishes last.
-    updates = [("b2", "running"), *((name, "ended") for name in ("a1", "b1", "a2", "a3", "b2"))]
+@pytest.fixture
+def reconciler(monkeypatch):
+    monkeypatch.setattr(job_watch, "FINISHED_JOBS_MAX", 2)
+    reconciler = Reconciler("a", "id", rng=Random(1))
+    # Job a4 is submitted first and finishes last.
+    updates = [("a4", "running"), *((name, "ended") for name in ("a1", "b1", "a2", "a3", "a4"))]
     for revision, (name, state) in enumerate(updates, 1):
-        row = JobRow(name=name, id=name, home=name[0], work="{}", state=state)
+        row = JobRow(name=name, id=f"id-{name}", home=name[0], work="{}", state=state)
         reconciler.on_job_update(name, row, revision, 0)
+    return reconciler
 
-    async def delete_job(name, _revision):
-        deleted.append(name)
 
-    fake = SimpleNamespace(
-        name=node,
-        reconciler=reconciler,
-        jobs=reconciler.jobs,
-        retained_ids=set(),
-        _delete_job=delete_job,
-    )
-    asyncio.run(member.Member._prune_jobs(fake))
-    assert deleted == expected
+def test_node_deletes_only_its_oldest_unused_jobs(reconciler):
+    excess, later_ms = reconciler.watch.excess_finished_jobs, job_watch.FINISHED_MS_MIN
+    assert excess(0, (), ()) == []
+    assert excess(later_ms, (), ()) == [("a1", 2), ("a2", 4)]
+    assert excess(later_ms, {"id-a1"}, {"a2"}) == []
+
+
+def test_settled_jobs_are_not_read_again(reconciler):
+    actions = []
+    reconciler.watch.sweep(job_watch.VISIT_MS, actions)
+    assert (actions, reconciler.unsettled) == ([], {})
+    assert sorted(reconciler.jobs) == ["a1", "a2", "a3", "a4"]

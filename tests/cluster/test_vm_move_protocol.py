@@ -19,6 +19,8 @@ class QuickSimulation(VmSimulation):
         super().__init__(1, nodes=3, jobs=0, restart=restart, duration_ms=duration_ms)
         self.loss_rate = self.rejection_rate = 0.0
         self.jobs = [JOB]
+        for node in self.nodes:  # At equal prices, the job starts on its home node.
+            node.core.metrics = replace(node.core.metrics, headroom_mw=9_000)
         self.run(3_000)
         self.submit(JOB)
         self.run(8_000)
@@ -142,7 +144,7 @@ def test_neighbour_discounts_a_vm_from_an_overheated_node() -> None:
     assert listed_price() == 600_000
     assert [attempt.discount_ppm for attempt in simulation.row(JOB).lives] == [400_000]
     simulation.finish()
-    simulation.run(simulation.now + 1_000)
+    simulation.run(simulation.now + 3_000)
     assert listed_price() is None
 
 

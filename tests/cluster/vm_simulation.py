@@ -51,7 +51,7 @@ class VmNode(Node):
 
     def boot(self) -> None:
         super().boot()
-        self.core.metrics = replace(self.core.metrics, runs_vms=True, schema_max=3)
+        self.core.metrics = replace(self.core.metrics, runs_vms=True)
         for (name, fence), vm in self.processes.items():
             if vm.is_held and not vm.has_ended:
                 vm.is_held = bool(vm.final_checkpoint)

@@ -22,19 +22,24 @@ from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.jobs.engine_monitor import EngineMonitor
 from maxwell.cluster.jobs.error_boundary import log, supervise
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.name_reservations import PinnedProcesses
+from maxwell.cluster.jobs.queue_worker import QueueWorker
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.rewards import ClusterRewards
+from maxwell.cluster.jobs.row_sync import RowSync
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.jetstream import ClusterStore, connect
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.relay import Relay
+from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.environment import configured_providers
@@ -46,7 +51,6 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp
 
-    from maxwell.api import models as api
     from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.transport.jetstream import Client, Subscription
@@ -56,18 +60,10 @@ if TYPE_CHECKING:
 ATTEMPTS_FILE: Final = "cluster.lives"
 RECONCILE_INTERVAL_S: Final = 0.5
 """Maximum interval between reconciliation passes."""
-METRICS_INTERVAL_S: Final = 2.0
+PRUNE_INTERVAL_S: Final = 2.0
 STREAM_CHECK_INTERVAL_S: Final = 60.0
-FINISHED_JOBS_MAX: Final = 1_000
-"""The number of finished jobs to retain."""
-PRUNE_BATCH_MAX: Final = 1_000
-"""Maximum number of jobs deleted per metrics interval; must keep up with batches of short jobs."""
 RETRIES_BEFORE_WARNING: Final = 5
 LEAVE_TIMEOUT_S: Final = 3.0
-WATCH_TIMEOUT_S: Final = 1.0
-"""Maximum wait for an acknowledged write to appear in the subscription to store updates."""
-JOBS_MAX: Final = 1_000
-"""Maximum concurrent jobs per node."""
 
 
 class Member:
@@ -82,6 +78,7 @@ class Member:
 
     relay: Relay
     client: Client
+    _queue: QueueWorker
 
     def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
         self._config = config
@@ -90,11 +87,13 @@ class Member:
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
         self.vms: Final = LocalVms(self, engine, Path(config.state))
+        self._monitor = EngineMonitor(self, engine, config.full_mw)
         self.reconciler: Final = Reconciler(
             self.name,
             id_,
             rng=SystemRandom(),
-            free_slots=self._free_slots,
+            instance=_instance_id(Path(config.state)),
+            is_responsive=self._monitor.is_responsive,
             has_checkpoint=self.vms.store.has,
         )
         self.reconciler.metrics = replace(
@@ -102,22 +101,18 @@ class Member:
             runs_vms=has_vm_programs(),
             providers=configured_providers(os.environ),
         )
-        self._store: ClusterStore | None = None
-        self._is_full = False
-        """Whether the current out-of-storage condition has been logged."""
+        self._rows = RowSync(self)
         self.retained_ids: Container[str] = ()
         self.job_listeners: list[Callable[[str], None]] = []
         """Called with a job's name when its cached row may have changed."""
         self._is_denied = False
-        self._wakeup = asyncio.Event()
-        self._waiters: set[asyncio.Event] = set()
-        self._write_tasks: set[asyncio.Task[None]] = set()
+        self._store_tasks: set[asyncio.Task[None]] = set()
         self.files: Final = JobFiles(self, uploads)
         self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
         self.billing: Final = RemoteBilling(self, engine)
         self.rewards: Final = ClusterRewards(self, engine)
-        self.pinned: Final = PinnedProcesses(self, engine)
+        self.pinned: Final = PinnedProcesses(self, engine, self._monitor.on_change)
         self.local_jobs: Final = LocalJobs(
             self,
             engine,
@@ -136,24 +131,16 @@ class Member:
         return self._is_synced and not self.reconciler.has_name_conflict
 
     @property
+    def is_awaiting_lease(self) -> bool:
+        """Whether this node does not know yet if its row is from a crash or from a running copy."""
+        leases = self.reconciler.leases
+        is_own = leases.rival is not None and leases.rival.id == leases.metrics.id
+        return is_own and leases.has_name_conflict and not leases.is_duplicate
+
+    @property
     def jobs(self) -> dict[str, JobRow]:
-        """All cluster jobs; empty while another node holds this node's name."""
+        """The cached jobs; empty while another node holds this node's name."""
         return {} if self.reconciler.has_name_conflict else self.reconciler.jobs
-
-    async def load_job(self, name: str) -> JobRow | None:
-        """Returns any job's row."""
-        return self.jobs.get(name)
-
-    async def load_nodes(self) -> dict[str, NodeRow]:
-        """Returns the latest heartbeat of every member."""
-        return self.reconciler.members
-
-    def has_jobs_of(self, home: str) -> bool:
-        """Returns whether the cache has every unsettled job of a home node."""
-        return self.is_connected and home in self.reconciler.nodes
-
-    def _free_slots(self) -> int:
-        return JOBS_MAX - len(self.reconciler.attempts)
 
     async def run(self, app: ASGIApp, **services: Callable[[], Awaitable[None]]) -> None:
         """Participates in the cluster until shutdown, serving peer requests with `app`.
@@ -169,22 +156,24 @@ class Member:
             join_task.cancel()  # The node stopped before it joined.
             return
         client, store = join_task.result()
-        self._store = store
         async with asyncio.TaskGroup() as tasks:
             workers = [
                 tasks.create_task(work)
                 for work in (
                     store.listen(),
-                    self._reconcile_loop(app),
+                    self._reconcile_loop(app, store),
                     *(supervise(name, loop) for name, loop in services.items()),
-                    supervise("publishing metrics", self._metrics_loop),
+                    supervise("publishing metrics", self._monitor.poll_metrics),
+                    supervise("measuring load", self._monitor.poll_processes),
+                    supervise("pulling jobs", self._queue.run),
+                    supervise("pruning jobs", self._prune_jobs),
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
                     supervise("deleting VM checkpoints", self.vms.sweep),
                     self.rewards.register(store),
                     self._run_thermal(store),
-                    _maintain_stream(store),
+                    self._maintain_stream(store),
                 )
             ]
             await self._engine.ended.wait()
@@ -196,23 +185,22 @@ class Member:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LEAVE_TIMEOUT_S):
                     await self._leave()
+            for task in self._store_tasks:
+                task.cancel()
             store.close()
-            workers[0].cancel()
+            while not all(task.done() for task in workers):
+                for task in workers:
+                    task.cancel()  # The NATS client can swallow a cancellation.
+                await asyncio.wait(workers, timeout=RECONCILE_INTERVAL_S)
         await client.close()
 
     async def _join(self) -> tuple[Client, ClusterStore]:
         """Connects to NATS and opens the stream, retrying indefinitely."""
         client = self.client = await self._connect()
         await self.pinned.start()
-        store = ClusterStore(
-            client,
-            self._on_node_update,
-            self._on_job_update,
-            self._on_rollback,
-            self.wake,
-            on_expired=self.reconciler.forget_job,
-        )
         self.relay = Relay(client)
+        self._queue = QueueWorker(self, WorkQueue(client), self._execute)
+        store = self._rows.connect(client)
         await _retry(store.open, is_logged=lambda: self._is_denied)
         return client, store
 
@@ -255,105 +243,50 @@ class Member:
         self.wake()
         return replace(self.reconciler.nodes[self.name], state="draining" if is_on else "up")
 
-    # Rows.
+    # Rows; see `RowSync`.
 
-    def _on_node_update(self, row: NodeRow, revision: int) -> None:
-        self.reconciler.on_node_update(row, revision, self.now_ms())
-        self._notify()
-
-    def _on_job_update(self, name: str, row: JobRow | None, revision: int) -> None:
-        self.reconciler.on_job_update(name, row, revision, self.now_ms())
-        for listener in self.job_listeners:
-            listener(name)
-        self._notify()
-
-    def _on_rollback(self) -> None:
-        log("JetStream state was rolled back; restoring this node's cached rows")
-        self.reconciler.on_rollback(self.now_ms())
-
-    def wake(self) -> None:
-        """Wakes the reconciler and all tasks waiting for state changes."""
-        self._wakeup.set()
-        self._notify()
-
-    def _notify(self) -> None:
-        """Wakes tasks waiting for state changes, and the reconciler if it has work."""
-        if self.reconciler.has_work:
-            self._wakeup.set()
-        for changed in self._waiters:
-            changed.set()
+    def wake(self, job: str = "") -> None:
+        self._rows.wake(job)
 
     async def wait_until(
-        self, predicate: Callable[[], bool], *, timeout_s: float | None = None
+        self, predicate: Callable[[], bool], *, timeout_s: float | None = None, job: str = ""
     ) -> bool:
-        """Waits for a condition on cluster state; returns False on timeout."""
-        changed = asyncio.Event()
-        self._waiters.add(changed)
-        try:
-            async with asyncio.timeout(timeout_s):
-                while not predicate():
-                    await changed.wait()
-                    changed.clear()
-        except TimeoutError:
-            return False
-        finally:
-            self._waiters.discard(changed)
-        return True
+        return await self._rows.wait_until(predicate, timeout_s=timeout_s, job=job)
+
+    async def load_job(self, name: str) -> JobRow | None:
+        return await self._rows.load_job(name)
+
+    async def find_job(self, name: str) -> JobRow | None:
+        return await self._rows.find_job(name)
+
+    async def load_nodes(self) -> dict[str, NodeRow]:
+        return await self._rows.load_nodes()
 
     async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
-        """Writes to the cluster store; returns the revision, or None on conflict or timeout.
-
-        Raises:
-            NodeError: MX2034 if JetStream is full.
-        """
-        assert self._store is not None
-        revision = None
-        try:
-            revision = await self._store.write(action)
-            self._is_full &= revision is None
-            if revision is not None and revision > self._store.last_revision:
-                # Apply all earlier revisions first.
-                store = self._store
-                await self.wait_until(
-                    lambda: store.last_revision >= revision, timeout_s=WATCH_TIMEOUT_S
-                )
-        except NodeError as error:
-            if not self._is_full:
-                self._is_full = True
-                log(
-                    f"{error.message}; jobs will wait until space is available (hint: {error.hint})"
-                )
-            raise
-        finally:
-            self.reconciler.on_write_result(action, revision, self.now_ms())
-            self.wake()
-        return revision
+        return await self._rows.write(action)
 
     async def invalidate_writes(self, name: str) -> None:
-        """Tries to advance a job's revision without a change, so that delayed writes conflict."""
-        if not (self.relay.is_connected and self.reconciler.has_lease(self.now_ms())):
-            return
-        row, revision = self.reconciler.jobs.get(name), self.reconciler.revision_of(name)
-        if row is None:
-            await self._delete_job(name, revision)
-        else:
-            await self._write_and_forget(actions.WriteJob(row, revision))
+        await self._rows.invalidate_writes(name)
+
+    def has_jobs_of(self, home: str) -> bool:
+        """Returns whether the cache has every unsettled job of a home node."""
+        return self.is_connected and home in self.reconciler.watch.loaded
 
     # Reconciliation.
 
-    async def _reconcile_loop(self, app: ASGIApp) -> None:
+    async def _reconcile_loop(self, app: ASGIApp, store: ClusterStore) -> None:
         loop = asyncio.get_running_loop()
-        # Wait for the initial sync.
-        await self.wait_until(lambda: self._is_synced, timeout_s=5)
+        await self.wait_until(lambda: self._is_synced)
         subscription: Subscription | None = None
         last_logged = ""
         while True:
-            self._wakeup.clear()
+            self._rows.wakeup.clear()
             if self.reconciler.has_name_conflict and subscription is not None:
                 await subscription.unsubscribe()
                 subscription = None
             elif not self.reconciler.has_name_conflict and subscription is None:
-                subscription = await self.relay.serve(self.name, app)
+                subscription = await self.relay.serve(self.name, app, self._rows.on_notification)
+            store.update_watch()
             planned = self.reconciler.reconcile(self.now_ms())
             self.local_jobs.update_lease(self.reconciler.lease)
             for action in planned:
@@ -362,12 +295,22 @@ class Member:
             if status != last_logged:
                 last_logged = status
                 log(status)
-            timer = loop.call_later(RECONCILE_INTERVAL_S, self._wakeup.set)
-            await self._wakeup.wait()
+            timer = loop.call_later(RECONCILE_INTERVAL_S, self._rows.wakeup.set)
+            await self._rows.wakeup.wait()
             timer.cancel()
 
     def _status_message(self) -> str:
         """Returns the membership status to log, or an empty string if unknown."""
+        if self.reconciler.leases.is_duplicate:
+            return (
+                f"cannot join the cluster: node name {self.name} is already in use by a copy of "
+                "this state directory; start this node with an empty `--state` and another `--name`"
+            )
+        if self.is_awaiting_lease:
+            return (
+                f"node {self.name} last ran before a reboot or from a copy of this state "
+                "directory; waiting for that lease to expire"
+            )
         if self.reconciler.has_name_conflict:
             return (
                 f"cannot join the cluster: node name {self.name} is already in use; choose "
@@ -379,14 +322,10 @@ class Member:
 
     @property
     def _is_synced(self) -> bool:
-        return self._store is not None and self._store.is_synced
+        return self._rows.store is not None and self._rows.store.is_synced
 
     def _execute(self, action: actions.Action) -> None:
         match action:
-            case actions.WriteNode() | actions.WriteJob():
-                task = asyncio.ensure_future(self._write_and_forget(action))
-                self._write_tasks.add(task)
-                task.add_done_callback(self._write_tasks.discard)
             case actions.Start(row):
                 self.local_jobs.start(row)
             case actions.Stop(name, fence, cause, reason):
@@ -395,79 +334,57 @@ class Member:
                 self.vms.move(action)
             case actions.Renew(name, epoch):
                 self.local_jobs.renew(name, epoch)
+            case actions.Enqueue():
+                self._spawn(self._queue.publish(action))
+            case _:
+                self._spawn(self._rows.execute(action))
 
-    async def _write_and_forget(self, action: actions.WriteNode | actions.WriteJob) -> None:
-        with suppress(NodeError):  # Already logged; the reconciler retries.
-            await self.write(action)
-
-    async def _metrics_loop(self) -> None:
-        """Periodically refreshes heartbeat metrics and prunes finished jobs."""
-        while True:
-            with suppress(MaxwellError):
-                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
-                self.reconciler.metrics = _with_metrics(
-                    self.reconciler.metrics, node, self._config.full_mw
-                )
-            await asyncio.sleep(METRICS_INTERVAL_S)
-            await self._prune_jobs()
+    def _spawn(self, work: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(work)
+        self._store_tasks.add(task)
+        task.add_done_callback(self._store_tasks.discard)
 
     async def _prune_jobs(self) -> None:
-        """Deletes this node's finished jobs, except the cluster's newest `FINISHED_JOBS_MAX`."""
-        if self.reconciler.has_name_conflict:
-            return
-        prunable = [
-            (row, revision)
-            for row, revision in self.reconciler.excess_finished_jobs(FINISHED_JOBS_MAX)
-            if row.home == self.name
-            and not (row.grants or row.folder_at or row.id in self.retained_ids)
-        ]
-        for row, revision in prunable[:PRUNE_BATCH_MAX]:
-            await self._delete_job(row.name, revision)
+        while True:
+            await asyncio.sleep(PRUNE_INTERVAL_S)
+            await self._rows.prune(self.retained_ids, self.pinned.live_names)
 
-    async def _delete_job(self, name: str, revision: int) -> None:
-        assert self._store is not None
-        # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
-        expires = all(node.schema_max > 1 for node in self.reconciler.nodes.values() if node.is_up)
-        await self._store.delete_job(name, revision, expires=expires)
+    async def _maintain_stream(self, store: ClusterStore) -> None:
+        """Periodically upgrades the stream's settings, logging each problem once."""
+        logged: set[str] = set()
+        while True:
+            with suppress(TimeoutError, NatsError):
+                for warning in set(await store.upgrade_stream()) - logged:
+                    logged.add(warning)
+                    log(warning)
+            await asyncio.sleep(STREAM_CHECK_INTERVAL_S)
+            if self.reconciler.successor_of("") == self.name:
+                await self.load_nodes()  # A node of an earlier release does not announce itself.
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""
-        while True:
-            for action in self.reconciler.reconcile(self.now_ms()):
-                if isinstance(action, actions.WriteNode | actions.WriteJob):
+        reconciler = self.reconciler
+        while self._is_synced:
+            for action in reconciler.reconcile(self.now_ms()):
+                if isinstance(action, actions.StoreAction) and not isinstance(
+                    action, actions.ScanJobs
+                ):
                     self._execute(action)
-            if not self._write_tasks:
+            if not self._store_tasks:
                 break
-            await asyncio.wait(self._write_tasks)
-        if all(
-            attempt.state in ("ended", "refused") for attempt in self.reconciler.attempts.values()
-        ):
-            action = self.reconciler.leave()
-            if action is not None:
-                await self._write_and_forget(action)
+            await asyncio.wait(self._store_tasks)
+        if any(attempt.is_active for attempt in reconciler.attempts.values()):
+            return
+        with suppress(NodeError):  # Already logged.
+            if (left := reconciler.leases.leave()) and (revision := await self.write(left)):
+                await self._rows.execute(actions.Announce(left.row, revision))
 
 
-async def _maintain_stream(store: ClusterStore) -> None:
-    """Periodically upgrades the stream's settings, logging each problem once."""
-    logged: set[str] = set()
-    while True:
-        with suppress(TimeoutError, NatsError):
-            for warning in set(await store.upgrade_stream()) - logged:
-                logged.add(warning)
-                log(warning)
-        await asyncio.sleep(STREAM_CHECK_INTERVAL_S)
-
-
-def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
-    capacity_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
-    return replace(
-        before,
-        cells=node.cells,
-        price_ppm=max(1_000_000, node.price_ppm),
-        headroom_mw=max(0, capacity_mw - node.power_mw),
-        power_mw=node.power_mw,
-        runs_vms=before.runs_vms or has_vm_programs(),
-    )
+def _instance_id(state: Path) -> str:
+    """Returns `NodeRow.instance`, which differs between two copies of a state directory."""
+    found = state.stat()
+    place = f"{system_boot_id()} {found.st_dev} {found.st_ino}"
+    return hashlib.sha256(place.encode()).hexdigest()[:12]
 
 
 def _hostname() -> str:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import math
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.cgroup_limits import group_limits
+from maxwell.cgroup_limits import available_memory_bytes, group_limits
 from maxwell.observe.number_format import seconds
 from maxwell.race.diagnostics import effort_text
 
@@ -72,5 +71,4 @@ def has_free_memory(sizes_bytes: Sequence[int]) -> bool:
     limit = group_limits().memory_bytes
     if limit is not None and sum(sizes_bytes) + needed > limit:
         return False
-    fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
-    return not fields or int(fields[0]) << 10 >= needed
+    return available_memory_bytes() >= needed

@@ -26,6 +26,40 @@ class WriteJob(NamedTuple):
     last: int
 
 
+class Announce(NamedTuple):
+    """An action that tells every node about a change in a node's state or abilities."""
+
+    row: NodeRow
+    revision: int
+
+
+class Notify(NamedTuple):
+    """An action that sends a job's stored row to the peers that it involves. It may be lost."""
+
+    nodes: tuple[str, ...]
+    row: JobRow
+    revision: int
+
+
+class ReadJob(NamedTuple):
+    """An action that reads a job's row from the store, for `on_job_read`."""
+
+    name: str
+
+
+class ScanJobs(NamedTuple):
+    """An action that reads all job rows to find those of `homes`, and then calls `on_scanned`."""
+
+    homes: frozenset[str]
+
+
+class Enqueue(NamedTuple):
+    """An idempotent action that adds a waiting job to the work queue."""
+
+    name: str
+    revision: int
+
+
 class Start(NamedTuple):
     """An idempotent action that starts a job on this node."""
 
@@ -64,7 +98,8 @@ class Lease(NamedTuple):
     until_ms: int
 
 
-Action: TypeAlias = WriteNode | WriteJob | Start | Stop | MoveVm | Renew
+StoreAction: TypeAlias = WriteNode | WriteJob | Announce | Notify | ReadJob | ScanJobs
+Action: TypeAlias = StoreAction | Enqueue | Start | Stop | MoveVm | Renew
 
 Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
 """An idempotent update to a job's stored state."""

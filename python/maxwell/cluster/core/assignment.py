@@ -1,30 +1,28 @@
-"""Assigns new jobs to nodes and reassigns the jobs of failed nodes."""
+"""Decides which nodes may run a job, and builds the writes that offer or claim it."""
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.actions import Action, WriteJob
-from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error
-from maxwell.cluster.core.leases import LeaseManager
-from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
+from maxwell.cluster.core.membership import GROUP_SIZE
+from maxwell.cluster.core.placement import JOB_MW, choose_node, has_cheaper_peer
 from maxwell.cluster.core.row_versions import with_required_schema
-from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow, RemoteAttempt
 from maxwell.records.attempts import ATTEMPTS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterator
     from random import Random
 
-COORDINATOR_DELAY_MS: Final = 2_000
-"""Delay before the next node in line assigns a job that the previous node has not assigned."""
-OFFER_TIMEOUT_MS: Final = 3_000
-"""Time for a node to accept a job before it is offered to another."""
-REOFFER_DELAY_MS: Final = 5_000
-"""Delay before retrying a job that every node rejected."""
+    from maxwell.cluster.core.actions import WriteJob
+    from maxwell.cluster.core.capacity import Capacity
+    from maxwell.cluster.core.job_cache import JobCache
+    from maxwell.cluster.core.leases import LeaseManager
+    from maxwell.cluster.core.membership import Membership
+
 TOO_HOT: Final = ("distress", "draining", "asleep")
 """Thermal states in which a node accepts no jobs."""
 UNPAID_ATTEMPTS_MAX: Final = 16
@@ -34,202 +32,184 @@ At the limit, the job is not assigned until the node it was submitted to pays fo
 """
 
 
-class JobAssignment(LeaseManager):
-    """Decides which node runs each job.
+class JobAssignment:
+    """Assigns jobs to this node, to a peer or to the work queue.
 
-    Args:
-        name: the node name.
-        node_id: the ID of the node's state directory.
-        rng: the random generator for sampling nodes.
-        free_slots: returns how many more jobs this node can accept.
-        has_checkpoint: returns whether this node has an unused copy of a VM checkpoint.
+    Attributes:
+        has_queue: whether this node can use the work queue.
+        queued: the names of the queued jobs that this node coordinates, and when it first saw each.
+        assigned: the number of jobs offered to each peer since its last heartbeat.
     """
 
     def __init__(
         self,
-        name: str,
-        node_id: str,
-        *,
+        members: Membership,
+        cache: JobCache,
+        leases: LeaseManager,
+        capacity: Capacity,
         rng: Random,
-        free_slots: Callable[[], int] = lambda: 1_000,
-        has_checkpoint: Callable[[str], bool] = lambda _: False,
     ) -> None:
-        super().__init__(name, node_id)
-        self._rng = rng
-        self._free_slots = free_slots
-        self._has_checkpoint = has_checkpoint
+        self._members, self._cache, self._leases = members, cache, leases
+        self._capacity, self._rng = capacity, rng
+        self._name: Final = members.name
+        self.has_queue = False
+        self.queued: Final[dict[str, int]] = {}
+        self.assigned: Final[dict[str, int]] = {}
 
     def pick_node(self, row: JobRow) -> str:
-        """Returns a node name for a job, or an empty string if no node is eligible.
+        """Returns the best eligible node for a job, or an empty string if there is none.
 
         Assumes that funds for running the job on another node are already reserved.
         """
-        return self._choose_node(replace(with_required_schema(row), grants=("any",)))
+        return self.choose_node(replace(self._versioned(row), grants=("any",)))
+
+    def first_node(self, row: JobRow) -> str:
+        """Returns the node for a new job, or an empty string to leave it waiting."""
+        row = replace(self._versioned(row), grants=("any",))
+        if not self.is_queued(row):
+            target = self.choose_node(row)
+            return "" if target == self._name and not self.can_claim(row) else target
+        is_local = not self.queued and self.is_preferred() and self.can_claim(row)
+        return self._name if is_local else ""
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
-        before = self.jobs.get(row.name)
+        before = self._cache.rows.get(row.name)
         if before is not None and (before.state != "ended" or before.lives):
             return None
-        row = with_required_schema(row)
-        if target == self.name and self.epoch:
-            row = self._reserved_row(row)
-        elif target:
-            self._count_assignment(target)
-            row = replace(row, node=target)
-        self._writes_in_flight.add(("job", row.name))
-        return WriteJob(row, self.revision_of(row.name))
+        row = self._versioned(row)
+        if target == self._name and self._leases.epoch:
+            return self.claim(row)
+        self.count_assignment(target)
+        return self._cache.write(replace(row, node=target))
 
-    def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Claims a waiting job for this node, or offers the job to a peer."""
-        seen = self._job_revisions[row.name]
-        if row.vm_checkpoint is not None:
-            row = self._check_checkpoint(row)
-            if row.state == "ended":
-                self._write(row, actions)
-                return
-        if row.node == self.name and self._is_eligible(row, self.nodes[self.name]):
-            self._reserve(row, actions)
-            return
-        offered = self.nodes.get(row.node)
-        is_open = offered is not None and self._is_eligible(row, offered) and row.node != self.name
-        wait_ms = self._rank(row) * COORDINATOR_DELAY_MS + (OFFER_TIMEOUT_MS if is_open else 0)
-        if row.node == "" and row.refused:
-            wait_ms += REOFFER_DELAY_MS
-        elif row.node == "" and seen.revision and not self._choose_node(row):
-            return
-        if now_ms - seen.at_ms < wait_ms:
-            return
-        refused = () if row.node == "" else row.refused
-        if is_open:
-            refused = (*refused, row.node)
-        self._offer(replace(row, refused=refused), actions)
+    def _versioned(self, row: JobRow) -> JobRow:
+        return with_required_schema(row, QUEUE_SCHEMA if self._members.ring.is_upgraded else 1)
 
-    def _check_checkpoint(self, row: JobRow) -> JobRow:
-        """Returns a suspended VM's row, with its restart policy applied if no node can resume it.
+    def is_queued(self, row: JobRow) -> bool:
+        """Returns whether a job waits for free cores. A single job does so only once."""
+        if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
+            return False
+        return bool(row.batch) or not row.fence
 
-        The VM waits for a node that is down if it may not restart, or has nowhere to restart.
-        """
-        assert row.vm_checkpoint is not None
-        if not self._has_checkpoint(row.vm_checkpoint.id):
-            row = vm_rows.without_holder(row, self.name)
-        assert row.vm_checkpoint is not None
-        holders = [self.nodes.get(name) for name in row.vm_checkpoint.holders]
-        if any(node is not None and node.is_up for node in holders):
-            return row
-        may_return = any(node is None or not node.is_removed for node in holders)
-        if row.restart == "never":
-            ending = encode_error(checkpoint_lost_error(row.name))
-            return row if may_return else replace(row, state="ended", ending=ending, refused=())
-        restarted = vm_rows.restarted(
-            replace(row, refused=()), "no available node could resume its checkpoint"
-        )
-        return row if may_return and not self._choose_node(restarted) else restarted
+    def can_claim(self, row: JobRow) -> bool:
+        """Returns whether this node may run a job, and has room for it now."""
+        local, capacity = self._members.nodes.get(self._name), self._capacity
+        if local is None or not self.is_eligible(row, local):
+            return False
+        if row.schema < QUEUE_SCHEMA or _is_tied(row):
+            return True
+        cores = (row.cores or capacity.cores) if self.is_queued(row) else 0
+        return capacity.fits(cores, row.memory_bytes, capacity.free())
 
-    def _take_over(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Reassigns a restartable job whose node has failed or left."""
-        node = self.nodes.get(row.node)
-        if row.restart == "never" or (node is not None and node.is_up):
-            return
-        if node is not None and node.epoch < row.epoch:
-            return
-        seen_ms = self._node_revisions[row.node].at_ms if node else 0
-        silent_ms = self._awake_ms - max(seen_ms, self._connected_since_ms)
-        if silent_ms >= self._rank(row) * COORDINATOR_DELAY_MS:
-            # The failed node may have resumed a VM's checkpoint, so no other node may.
-            row = vm_rows.restarted(row, f"node {row.node} went down")
-            row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")
-            self._offer(replace(row, reason=f"node {row.node} is unreachable"), actions)
+    def is_preferred(self) -> bool:
+        """Returns whether this node has an unused core, and no watched peer is a better place."""
+        peers = (self._members.nodes[name] for name in self._members.ring.group)
+        is_unused = self._capacity.free().unshared_cores > 0
+        return is_unused and not has_cheaper_peer(self._leases.metrics, peers)
 
-    def _rank(self, row: JobRow) -> int:
-        """Returns this node's position in the order in which nodes try to assign a job."""
-        nodes = [n.name for n in self.nodes.values() if n.is_up and n.schema_max >= row.schema]
-        order = rank_coordinators(row.name, nodes)
-        return order.index(self.name) if self.name in order else len(order)
-
-    def _offer(self, row: JobRow, actions: list[Action], *, target: str = "") -> None:
-        """Offers a job to `target`, or by default to the best eligible node."""
+    def offer(self, row: JobRow, *, target: str = "") -> WriteJob:
+        """Offers a job to `target`, or by default to the queue or the best eligible node."""
         if row.pid:
             previous = (*row.previous, (row.node, row.pid))[-ATTEMPTS_MAX:]
             row = replace(row, restarts=row.restarts + 1, previous=previous)
-        target = target or self._choose_node(row)
-        if target == self.name and self._is_eligible(row, self.nodes[self.name]):
-            self._reserve(row, actions)
-            return
-        if target:
-            self._count_assignment(target)
-        self._write(replace(row, state="waiting", node=target, pid=0), actions)
+        if not (target or self.is_queued(row)):
+            target = self.choose_node(row)
+        if target == self._name and self.can_claim(row):
+            return self.claim(row)
+        self.count_assignment(target)
+        return self._cache.write(replace(row, state="waiting", node=target, pid=0))
 
-    def _choose_node(self, row: JobRow, *, exclude: str = "") -> str:
-        """Chooses an eligible node for a job, excluding `exclude`."""
-        nodes = [node for node in self.nodes.values() if node.name != exclude]
-        eligible = [node for node in nodes if self._is_eligible(row, node)]
+    def choose_node(self, row: JobRow, *, exclude: str = "") -> str:
+        """Chooses an eligible node for a job, from this node's group if possible."""
+        nodes = self._members.nodes
+
+        def eligible(*names: str) -> Iterator[NodeRow]:
+            known = (nodes[name] for name in names if name != exclude and name in nodes)
+            return (node for node in known if self.is_eligible(row, node))
+
         if row.vm_checkpoint is not None:
-            names = [node.name for node in eligible]
-            return min(names, key=row.vm_checkpoint.holders.index, default="")
-        is_first_start = row.vm is not None and row.vm.is_implicit and not row.fence
-        if is_first_start and any(node.name == row.home for node in eligible):
+            return next((node.name for node in eligible(*row.vm_checkpoint.holders)), "")
+        if _is_tied(row) and any(eligible(row.home)):
             return row.home
-        eligible = [
-            self._with_current_load(node) if node.name == self.name else node for node in eligible
-        ]
-        return choose_node(eligible, self._assigned, self._rng, self.name, row.cores)
+        ring = self._members.ring
+        found = [*eligible(self._name, *ring.watched)] or islice(eligible(*ring.up), GROUP_SIZE)
+        loaded = [self._with_current_load(n) if n.name == self._name else n for n in found]
+        return choose_node(loaded, self.assigned, self._rng, self._name, row.cores)
 
     def _with_current_load(self, local: NodeRow) -> NodeRow:
         """Returns this node's row with its current load, in which a job counts once per core."""
-        active = sum(
-            (self.jobs[name].cores or local.cells) if name in self.jobs else 1
-            for name, attempt in self.attempts.items()
-            if attempt.state in ("starting", "running")
-        )
+        active = self._capacity.cores - self._capacity.free().unshared_cores
         new_mw = JOB_MW * max(0, active - local.jobs)
         return replace(local, jobs=active, headroom_mw=max(0, local.headroom_mw - new_mw))
 
-    def _is_eligible(self, row: JobRow, node: NodeRow) -> bool:
+    def is_eligible(self, row: JobRow, node: NodeRow) -> bool:
+        """Returns whether a node may run a job, whatever its current load."""
+        if not self._is_capable(row, node):
+            return False
+        if row.vm_checkpoint is not None:
+            return True
+        # A job goes to a node where it has failed, or that is too small, only if none is better.
+        drawback = _drawback(row, node)
+        return not any(drawback) or not any(
+            _drawback(row, other) < drawback and self._is_capable(row, other)
+            for other in self._members.nodes.values()
+        )
+
+    def _is_capable(self, row: JobRow, node: NodeRow) -> bool:
         if node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
             return False
-        if not (node.name == row.home or row.grants) or node.schema_max < row.schema:
+        # A home node pays from its own ledger, which is empty while a peer holds its accounts.
+        is_home = node.name == row.home
+        is_funded = self._members.ring.holder_of(row.home) == row.home if is_home else row.grants
+        if not is_funded or node.schema_max < row.schema:
             return False
-        is_local = node.name == self.name
+        is_local = node.name == self._name
         if row.vm_checkpoint is not None:
             # Even a drained or hot node takes a VM back, rather than lose its progress.
             is_holder = node.name in row.vm_checkpoint.holders
-            return is_holder and node.is_up and not (is_local and self.is_shutting_down)
+            return is_holder and node.is_up and not (is_local and self._leases.is_shutting_down)
         if node.state != "up" or node.heat in TOO_HOT or max(1, node.cells) < row.cores:
             return False
         if row.vm is not None and not (node.runs_vms and {*row.vm.providers} <= {*node.providers}):
             return False
-        return not (is_local and (self.is_draining or self._free_slots() <= 0))
+        return not (is_local and (self._leases.is_draining or self._capacity.is_full))
 
-    def _reserve(self, row: JobRow, actions: list[Action]) -> None:
-        self._write(self._reserved_row(row), actions)
+    def count_assignment(self, target: str) -> None:
+        """Adds a job to the load estimate for a peer. Its next heartbeat resets the estimate."""
+        if target not in ("", self._name):
+            self.assigned[target] = self.assigned.get(target, 0) + 1
 
-    def _count_assignment(self, target: str) -> None:
-        """Adds a job to the load estimate for `target`. The next heartbeat resets the estimate."""
-        self._assigned[target] = self._assigned.get(target, 0) + 1
-
-    def _reserved_row(self, row: JobRow) -> JobRow:
-        self._count_assignment(self.name)
+    def claim(self, row: JobRow) -> WriteJob:
+        """Returns the write that reserves a job's next attempt for this node."""
+        self._capacity.claimed[row.name] = row
         fence, attempts, grants = row.fence + 1, row.lives, row.grants
-        is_evacuee = row.evacuated_from not in ("", self.name) and self.name != row.home
-        discount_ppm = self.metrics.discount_ppm if is_evacuee else 0
-        if self.name != row.home:
-            attempt = RemoteAttempt(self.name, fence, grants[0], discount_ppm=discount_ppm)
+        is_evacuee = row.evacuated_from not in ("", self._name) and self._name != row.home
+        discount_ppm = self._leases.metrics.discount_ppm if is_evacuee else 0
+        if self._name != row.home:
+            attempt = RemoteAttempt(self._name, fence, grants[0], discount_ppm=discount_ppm)
             attempts, grants = (*attempts, attempt), grants[1:]
-        return replace(
+        reserved = replace(
             row,
             state="reserved",
-            node=self.name,
-            epoch=self.epoch,
+            node=self._name,
+            epoch=self._leases.epoch,
             fence=fence,
             pid=0,
             lives=attempts,
             grants=grants,
             discount_ppm=discount_ppm,
         )
+        return self._cache.write(reserved)
 
-    def _write(self, row: JobRow, actions: list[Action]) -> None:
-        for change in self._amendments.get(row.name, ()):
-            row = change(row)
-        self._writes_in_flight.add(("job", row.name))
-        actions.append(WriteJob(row, self.revision_of(row.name)))
+
+def _is_tied(row: JobRow) -> bool:
+    """Returns whether a VM starts where its checkpoint or its submitted directory is."""
+    is_first_start = row.vm is not None and row.vm.is_implicit and not row.fence
+    return is_first_start or row.vm_checkpoint is not None
+
+
+def _drawback(row: JobRow, node: NodeRow) -> tuple[bool, int]:
+    """Returns whether a node is too small for a job, and how recently the job failed there."""
+    recency = row.failed_on.index(node.name) + 1 if node.name in row.failed_on else 0
+    return 0 < node.memory_bytes < row.memory_bytes, recency

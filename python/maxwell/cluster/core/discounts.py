@@ -14,7 +14,7 @@ from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
-    from maxwell.cluster.core.state_cache import ClusterState
+    from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import NodeRow
 
 
@@ -35,14 +35,14 @@ def net_cost(process: Process, discount_ppm: int) -> AttemptCost:
     )
 
 
-def evacuation_price_ppm(node: NodeRow, cluster: ClusterState) -> int | None:
+def evacuation_price_ppm(node: NodeRow, cluster: Reconciler) -> int | None:
     """Returns a node's price for evacuated jobs, or None if no such job runs or may arrive."""
     if not (node.is_up and node.discount_ppm):
         return None
     has_hot_peer = any(peer.is_up and peer.heat in OVERHEATED for peer in cluster.nodes.values())
     is_offered = has_hot_peer and node.state == "up" and node.heat not in OVERHEATED
-    is_charged = any(
+    is_charged = node.has_evacuees or any(  # Older nodes do not set the field.
         job.discount_ppm and job.node == node.name and job.state in ("reserved", "running")
-        for job in cluster.jobs.values()
+        for job in cluster.unsettled.values()
     )
     return node.price_ppm - node.discount_ppm if is_offered or is_charged else None

@@ -1,13 +1,12 @@
-"""Node leases, heartbeats and failure detection."""
+"""This node's identity, lease and heartbeats, and the detection of failed peers."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.actions import Action, Lease, WriteJob, WriteNode
-from maxwell.cluster.core.state_cache import ClusterState, ObservedRevision
+from maxwell.cluster.core.actions import Action, Lease, WriteNode
 from maxwell.cluster.core.state_schema import (
     HEARTBEAT_MS,
     LEASE_MS,
@@ -18,111 +17,117 @@ from maxwell.cluster.core.state_schema import (
 )
 from maxwell.version import __version__
 
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from random import Random
 
-class LeaseManager(ClusterState):
+    from maxwell.cluster.core.attempts import LocalAttempt
+    from maxwell.cluster.core.membership import Membership
+
+CLOCK_STEP_MS_MAX: Final = 1_000
+"""Maximum elapsed time counted between two clock readings; twice the polling interval.
+
+The limit prevents a suspend of this node from making its peers appear unresponsive.
+"""
+
+
+class LeaseManager:
     """Renews this node's lease to run jobs, and marks peers with expired leases as failed.
 
     Args:
-        name: the node name.
+        members: the cached node rows.
         node_id: the ID of the node's state directory.
+        instance: see `NodeRow.instance`.
+        rng: numbers the heartbeats.
 
     Attributes:
         epoch: the lease's generation number, incremented on each rejoin; 0 before registration.
-        has_name_conflict: whether another node has this name.
+        metrics: the node metrics published with each heartbeat.
+        rival: the latest row that another machine or state directory wrote under this name.
+        is_duplicate: whether a copy of this node has been seen running. This node then stays out
+            of the cluster until it restarts, because its state is outdated.
     """
 
-    def __init__(self, name: str, node_id: str) -> None:
-        super().__init__(name)
+    def __init__(self, members: Membership, node_id: str, instance: str, rng: Random) -> None:
+        self._members, self._rng = members, rng
+        self._name: Final = members.name
         self._id: Final = node_id
+        self._instance: Final = instance
         self.epoch = 0
-        self.has_name_conflict = False
         self.metrics = NodeRow(
-            name=name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION, version=__version__
+            name=self._name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION, version=__version__
         )
-        """The node metrics published with each heartbeat."""
         self.is_draining = False
         self.is_shutting_down = False
-        self._assigned: dict[str, int] = {}
-        """The number of jobs assigned to each node since its last heartbeat."""
-        self._pending_heartbeats: dict[tuple[int, int], int] = {}
+        self.rival: NodeRow | None = None
+        self.is_duplicate = False
+        self._has_joined = False
+        self._pending_heartbeats: dict[int, int] = {}
         """Send times of unconfirmed heartbeats."""
-        self._heartbeat_sequence = 0
         self._last_heartbeat_ms = -HEARTBEAT_MS
         self._lease_deadline_ms = -1
         self._last_confirmed_ms = 0
         self._connected_since_ms = 0
         """When the current period of uninterrupted connectivity began."""
-        self._recovery_until_ms = -1
-        """Job assignment is suspended until this time, so that peers can restore lost rows."""
+        self._heard_ms: dict[str, int] = {}
+        """When each node's row last changed, or this node began to watch it."""
+        self._watched: set[str] = set()
+        self._writing: set[str] = set()
+        self._clock_ms = 0
+        self._awake_ms = 0
+        """Elapsed time in which this node was awake and could receive heartbeats."""
 
-    def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
-        """Updates the cached status of a node after it changed in the cluster store."""
-        seen = self._node_revisions.get(row.name)
-        if seen is not None and seen.revision >= revision:
+    def on_node_update(self, row: NodeRow, now_ms: int) -> None:
+        """Handles a new revision of a node's row."""
+        self._heard_ms[row.name] = self._advance_clock(now_ms)
+        if row.name != self._name:
             return
-        self._node_revisions[row.name] = ObservedRevision(revision, self._advance_clock(now_ms))
-        before = self.nodes.get(row.name)
-        self.nodes[row.name] = row
-        self._update_name_claims(row, revision)
-        self._assigned.pop(row.name, None)
-        if row.name == self.name:
-            self._on_own_update(row, now_ms)
-        elif before is None or (before.state, before.epoch) != (row.state, row.epoch):
-            self._dirty.update(name for name, job in self.jobs.items() if job.node == row.name)
+        sent_ms = self._pending_heartbeats.get(row.beat) if row.id == self._id else None
+        if sent_ms is None:
+            self._check_identity(row)
+        elif row.is_up and row.epoch == self.epoch:
+            self._confirm(sent_ms)
 
-    def _on_own_update(self, row: NodeRow, now_ms: int) -> None:
-        if row.id != self._id:
-            # A name can be reused once its node has left or been fenced.
-            self.has_name_conflict = row.is_up
-            self._lease_deadline_ms = -1
+    def _check_identity(self, row: NodeRow) -> None:
+        """Handles a row under this node's name that is not one of its pending heartbeats."""
+        # The lock on the state directory proves that an earlier process on it has exited.
+        is_same_copy = row.id == self._id and row.instance in ("", self._instance)
+        if is_same_copy and not (row.is_up and self._has_joined):
             return
-        sent_ms = self._pending_heartbeats.pop((row.epoch, row.beat), None)
-        if row.epoch != self.epoch or not row.is_up or sent_ms is None:
-            return
-        if sent_ms + LEASE_MS > self._lease_deadline_ms:
-            if now_ms >= self._lease_deadline_ms:
-                self._dirty.update(self.attempts)
-            if self._awake_ms - self._last_confirmed_ms > 3 * HEARTBEAT_MS:
-                # Restart failure detection: the outage may have affected peers too.
-                self._connected_since_ms = self._awake_ms
-            self._last_confirmed_ms = self._awake_ms
-            self._lease_deadline_ms = sent_ms + LEASE_MS
-        self._pending_heartbeats = {
-            key: at for key, at in self._pending_heartbeats.items() if key[0] == self.epoch
-        }
+        if row.id == self._id and row.is_up and (self._has_joined or self.rival is not None):
+            self.is_duplicate = True
+        self.rival, self._lease_deadline_ms = row, -1
 
-    def on_rollback(self, now_ms: int) -> None:
-        """Handles a JetStream rollback, such as a restored backup or a wiped store.
+    def _confirm(self, sent_ms: int) -> None:
+        if self._awake_ms - self._last_confirmed_ms > 3 * HEARTBEAT_MS:
+            # Restart failure detection: the outage may have affected peers too.
+            self._connected_since_ms = self._awake_ms
+        self._last_confirmed_ms, self._has_joined = self._awake_ms, True
+        self._lease_deadline_ms = max(self._lease_deadline_ms, sent_ms + LEASE_MS)
+        self._pending_heartbeats.clear()  # The others expect an older revision.
 
-        Cached job rows that are newer than the store's are written back to the store. Job
-        assignment is suspended meanwhile.
-        """
-        self._rows_to_restore = dict(self.jobs)
-        self._recovery_until_ms = now_ms + LEASE_MS + MARGIN_MS
-        self._node_revisions.clear()
-        self._job_revisions.clear()
-        self.nodes.clear()
-        self.name_claims.clear()
-        self._writes_in_flight.clear()
-        self._lease_deadline_ms = -1
+    def on_rollback(self) -> None:
+        """Starts a new epoch, because the store has lost heartbeats."""
+        self._writing.clear()
+        self._lease_deadline_ms, self._has_joined = -1, False
         self.epoch += 1
-        self._dirty.update(self.jobs)
+        self.rival = None
 
-    def on_write_result(
-        self, action: WriteNode | WriteJob, revision: int | None, now_ms: int
-    ) -> None:
-        """Records a write's result. `revision` is None if rejected or unconfirmed."""
-        if isinstance(action, WriteNode):
-            self._writes_in_flight.discard(("node", action.row.name))
-            if revision is not None:
-                self.on_node_update(action.row, revision, now_ms)
-        else:
-            self._writes_in_flight.discard(("job", action.row.name))
-            self._dirty.add(action.row.name)
-            if revision is not None:
-                self.on_job_update(action.row.name, action.row, revision, now_ms)
-            else:
-                self._failed_writes[action.row.name] = ObservedRevision(action.last, now_ms)
+    def on_write_result(self, action: WriteNode) -> None:
+        """Allows the next write to a node's row."""
+        self._writing.discard(action.row.name)
+
+    @property
+    def has_name_conflict(self) -> bool:
+        """Whether another node has this name, or may still hold its lease."""
+        rival = self.rival
+        if rival is None or not rival.is_up or self._members.nodes.get(self._name) is not rival:
+            return self.is_duplicate
+        return self.is_duplicate or self.silent_ms(self._name) <= LEASE_MS + MARGIN_MS
+
+    def silent_ms(self, name: str) -> int:
+        """Returns for how long this node has listened to a node without seeing its row change."""
+        return self._awake_ms - max(self._heard_ms.get(name, 0), self._connected_since_ms)
 
     def has_lease(self, now_ms: int) -> bool:
         """Returns whether this node's time-limited permission to run cluster jobs is valid."""
@@ -143,58 +148,60 @@ class LeaseManager(ClusterState):
         self._last_heartbeat_ms = -HEARTBEAT_MS
 
     def leave(self) -> WriteNode | None:
-        """Returns the store write that marks this node as having left the cluster.
-
-        Returns None if the node's row is missing or has another node ID or lease epoch.
-        """
-        row, seen = self.nodes.get(self.name), self._node_revisions.get(self.name)
-        if row is None or seen is None or (row.id, row.epoch) != (self._id, self.epoch):
+        """Returns the store write that marks this node as having left, if the row is its own."""
+        row = self._members.nodes.get(self._name)
+        if row is None or row is self.rival or row.epoch != self.epoch:
             return None
-        return WriteNode(replace(row, state="left", jobs=0), seen.revision)
+        return self._write(replace(row, state="left", jobs=0))
 
     def remove_node(self, name: str) -> WriteNode:
         """Returns the store write that marks a node that is down as removed."""
-        row = self.nodes[name]
+        row = self._members.nodes[name]
         assert not row.is_up, f"BUG: removing node {name}, which is up"
-        removed = replace(row, state="left", is_removed=True, jobs=0, heat_at="")
-        return WriteNode(removed, self._node_revisions[name].revision)
+        return self._write(replace(row, state="left", is_removed=True, jobs=0, heat_at=""))
 
-    def _renew_lease(self, now_ms: int, actions: list[Action]) -> None:
+    def renew(self, now_ms: int, attempts: Iterable[LocalAttempt], actions: list[Action]) -> None:
         """Queues a heartbeat when one is due.
 
         Starts a new lease epoch if this node's row is missing, outdated or marked as down.
         """
-        seen = self._node_revisions.get(self.name, ObservedRevision(0, 0))
-        row = self.nodes.get(self.name)
-        is_fenced = row is None or row.id != self._id or row.epoch != self.epoch
-        is_fenced = is_fenced or row is None or not row.is_up
-        if ("node", self.name) in self._writes_in_flight or self.has_name_conflict:
+        self._advance_clock(now_ms)
+        row = self._members.nodes.get(self._name)
+        is_fenced = row is None or row is self.rival or row.epoch != self.epoch or not row.is_up
+        if self._name in self._writing or self.has_name_conflict:
             return
         if now_ms - self._last_heartbeat_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
             return
         if is_fenced:
             self.epoch = max(self.epoch, 0 if row is None else row.epoch) + 1
             self._lease_deadline_ms = -1
-        self._heartbeat_sequence += 1
-        self._last_heartbeat_ms = now_ms
-        self._pending_heartbeats[self.epoch, self._heartbeat_sequence] = now_ms
-        state = "draining" if self.is_draining else "up"
-        jobs = sum(attempt.state == "running" for attempt in self.attempts.values())
         heartbeat = replace(
-            self.metrics, epoch=self.epoch, beat=self._heartbeat_sequence, state=state, jobs=jobs
+            self.metrics,
+            instance=self._instance,
+            epoch=self.epoch,
+            beat=self._rng.getrandbits(48),
+            state="draining" if self.is_draining else "up",
+            jobs=sum(attempt.state == "running" for attempt in attempts),
         )
-        self._writes_in_flight.add(("node", self.name))
-        actions.append(WriteNode(heartbeat, seen.revision))
+        self._pending_heartbeats[heartbeat.beat] = self._last_heartbeat_ms = now_ms
+        actions.append(self._write(heartbeat))
 
-    def _fence_expired(self, now_ms: int, actions: list[Action]) -> None:
-        """Marks peers as failed (`fenced`) if they sent no heartbeat for longer than a lease."""
-        if not self.has_lease(now_ms):
-            return
-        for name, row in self.nodes.items():
-            seen = self._node_revisions[name]
-            silent_ms = self._awake_ms - max(seen.at_ms, self._connected_since_ms)
-            if name == self.name or not row.is_up:
-                continue
-            if silent_ms > LEASE_MS + MARGIN_MS and ("node", name) not in self._writes_in_flight:
-                self._writes_in_flight.add(("node", name))
-                actions.append(WriteNode(replace(row, state="fenced"), seen.revision))
+    def fence_expired(self, actions: list[Action]) -> None:
+        """Marks watched peers as failed (`fenced`) after more than a lease without a heartbeat."""
+        watched = self._members.ring.watched
+        for name in watched:
+            if name not in self._watched:
+                self._heard_ms[name] = self._awake_ms
+            elif self.silent_ms(name) > LEASE_MS + MARGIN_MS and name not in self._writing:
+                actions.append(self._write(replace(self._members.nodes[name], state="fenced")))
+        self._watched = {*watched}
+
+    def _write(self, row: NodeRow) -> WriteNode:
+        self._writing.add(row.name)
+        return WriteNode(row, self._members.revisions.get(row.name, 0))
+
+    def _advance_clock(self, now_ms: int) -> int:
+        """Advances elapsed time, counting a clock jump or suspend as at most one second."""
+        self._awake_ms += min(max(0, now_ms - self._clock_ms), CLOCK_STEP_MS_MAX)
+        self._clock_ms = now_ms
+        return self._awake_ms

@@ -11,7 +11,7 @@ import hashlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Mapping, Sequence
     from random import Random
 
     from maxwell.cluster.core.state_schema import NodeRow
@@ -53,6 +53,16 @@ def choose_node(
         if local_cost < MOVE_COST_RATIO * best_cost:
             return local_node
     return best.name
+
+
+def has_cheaper_peer(local: NodeRow, peers: Iterable[NodeRow]) -> bool:
+    """Returns whether a peer with an unused core has notably cheaper energy, or is cooler."""
+    local_cost = _cost(local, 0)[0]
+    return any(
+        local.heat == "warm" or local_cost >= MOVE_COST_RATIO * _cost(peer, 0)[0]
+        for peer in peers
+        if peer.state == "up" and peer.heat in ("", "ok") and peer.jobs < peer.cells
+    )
 
 
 def _cost(node: NodeRow, assigned: int) -> tuple[float, float]:

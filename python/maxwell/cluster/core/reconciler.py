@@ -14,339 +14,310 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
-from maxwell.cluster.core.job_status import encode_error, name_taken_error
-from maxwell.cluster.core.state_cache import LocalAttempt
-from maxwell.cluster.core.state_schema import LEASE_MS, NO_COST, AttemptCost, JobRow
+from maxwell.cluster.core.actions import Action, Lease, WriteJob, WriteNode
+from maxwell.cluster.core.announcements import Announcements
+from maxwell.cluster.core.assignment import JobAssignment
+from maxwell.cluster.core.capacity import Capacity
+from maxwell.cluster.core.coordination import Coordination
+from maxwell.cluster.core.job_cache import JobCache
+from maxwell.cluster.core.job_queue import JobQueue
+from maxwell.cluster.core.job_watch import JobWatch
+from maxwell.cluster.core.leases import LeaseManager
+from maxwell.cluster.core.membership import Membership
+from maxwell.cluster.core.owned_jobs import OwnedJobs
+from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from maxwell.cluster.core.vm_moves import VmMoves
-from maxwell.records.attempts import retry_delay_ns
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.state_schema import VmCheckpoint
-    from maxwell.records.job_usage import JobUsage
+    from collections.abc import Callable
+    from random import Random
 
-RETRY_MS: Final = 500
-SHORT_JOB_MS: Final = 500
-"""Delay before a job that runs on the node it was submitted to is published as `running`.
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
 
-A job that finishes sooner saves that write.
-"""
+SWEEP_MS: Final = 1_000
+"""Interval between checks of the watched peers and of this node's unsettled jobs."""
 _WITHDRAWN: Final = (
     '{"code":"MX2030","message":"cluster request timed out during submission",'
     '"hint":"submit the job again"}'
 )
 
 
-class Reconciler(VmMoves):
-    """Reconciles local jobs with cluster state, on top of leasing and job assignment."""
+class Reconciler:
+    """Passes store updates and time to its parts, and collects their actions.
 
-    _scanned_ms = 0
-    """Time of the last full scan of jobs."""
+    Args:
+        name: the node name.
+        node_id: the ID of the node's state directory.
+        rng: the random generator for sampling nodes.
+        instance: see `NodeRow.instance`.
+        has_checkpoint: returns whether this node has an unused copy of a VM checkpoint.
+        is_responsive: returns whether the engine answers. The lease is renewed only if it does.
+    """
 
-    # Input events.
-
-    def adopt(self, name: str, job: str, fence: int) -> None:
-        """Resumes tracking a job attempt that started before the API process restarted.
-
-        The job may have been reassigned to another node in the meantime.
-        """
-        self.attempts[name] = LocalAttempt(job, fence, 0)
-
-    def on_started(self, name: str, fence: int, pid: int) -> None:
-        """Records that a job's process has started on this node."""
-        attempt = self._attempt(name, fence)
-        if attempt is not None and attempt.state == "starting":
-            attempt.state, attempt.pid = "running", pid
-
-    def on_start_failed(self, name: str, fence: int, exit_record: str, *, is_final: bool) -> None:
-        """Records a failed start. With `is_final`, the job is not retried on any node."""
-        attempt = self._attempt(name, fence)
-        if attempt is not None and attempt.state == "starting":
-            attempt.state, attempt.exit_record, attempt.is_final = "refused", exit_record, is_final
-
-    def on_exited(
+    def __init__(
         self,
         name: str,
-        fence: int,
-        exit_record: str,
+        node_id: str,
         *,
-        is_lost: bool = False,
-        has_failed: bool = False,
-        is_final: bool = False,
-        usage: JobUsage | None = None,
-        cost: AttemptCost = NO_COST,
-        checkpoint: VmCheckpoint | None = None,
-        event: str = "",
-        results: Amendment | None = None,
+        rng: Random,
+        instance: str = "",
+        has_checkpoint: Callable[[str], bool] = lambda _: False,
+        is_responsive: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Records that a job's process on this node has exited.
+        members, cache = Membership(name), JobCache()
+        leases = LeaseManager(members, node_id, instance, rng)
+        capacity = Capacity(cache, leases)
+        assignment = JobAssignment(members, cache, leases, capacity, rng)
+        vms = VmMoves(members, cache, leases, assignment)
+        owned = OwnedJobs(members, cache, leases, assignment, vms)
+        self.name: Final = name
+        self.membership, self.leases = members, leases
+        self.capacity, self.assignment = capacity, assignment
+        self.queue: Final = JobQueue(members, cache, leases, capacity, assignment)
+        self.watch: Final = JobWatch(members, cache)
+        self._cache, self._owned = cache, owned
+        self._coordination = Coordination(members, cache, leases, assignment, has_checkpoint)
+        self._announcements = Announcements(members, rng)
+        self._is_responsive = is_responsive
+        self._swept_ms = self._membership_changes = 0
+        self._recovery_until_ms = -1
+        """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
-        Args:
-            name: the job name.
-            fence: the attempt's fencing token.
-            exit_record: the exit record, as JSON.
-            is_lost: whether the attempt ended because its cell or node stopped.
-            has_failed: whether the exit counts against the job's `retries`.
-            is_final: whether the job was killed or exhausted a lifetime limit.
-            usage: the total across all attempts, if known.
-            cost: the cost of this attempt alone.
-            checkpoint: a VM's latest state, which no node has resumed.
-            event: a sentence that explains why the VM was left in `checkpoint`.
-            results: adds the attempt's files to the row, in the write that accepts its exit.
+        # The state and the operations that the job services use.
+        self.nodes, self.jobs, self.unsettled = members.nodes, cache.rows, cache.unsettled
+        self.attempts, self.withdrawn = cache.attempts, cache.withdrawn
+        self.amend, self.withdraw = cache.amend, cache.withdraw
+        self.revision_of, self.forget_job = cache.revision_of, cache.forget
+        self.on_job_update = self.watch.on_update
+        self.has_lease, self.request_heartbeat = leases.has_lease, leases.request_heartbeat
+        self.remove_node = leases.remove_node
+        self.pick_node, self.submit = assignment.pick_node, assignment.submit
+        self.adopt, self.with_local_state = owned.adopt, owned.with_local_state
+        self.on_started, self.on_start_failed = owned.on_started, owned.on_start_failed
+        self.on_exited, self.on_move_failed = owned.on_exited, vms.on_move_failed
+        self.migrate, self.cancel_migrations = owned.migrate, owned.cancel_migrations
+
+    # This node.
+
+    @property
+    def metrics(self) -> NodeRow:
+        """See `LeaseManager`."""
+        return self.leases.metrics
+
+    @metrics.setter
+    def metrics(self, value: NodeRow) -> None:
+        self.leases.metrics = value
+
+    @property
+    def epoch(self) -> int:
+        """See `LeaseManager`."""
+        return self.leases.epoch
+
+    @epoch.setter
+    def epoch(self, value: int) -> None:
+        self.leases.epoch = value
+
+    @property
+    def is_draining(self) -> bool:
+        """See `LeaseManager`."""
+        return self.leases.is_draining
+
+    @is_draining.setter
+    def is_draining(self, value: bool) -> None:
+        self.leases.is_draining = value
+
+    @property
+    def is_shutting_down(self) -> bool:
+        """See `LeaseManager`."""
+        return self.leases.is_shutting_down
+
+    @is_shutting_down.setter
+    def is_shutting_down(self, value: bool) -> None:
+        self.leases.is_shutting_down = value
+
+    @property
+    def is_overheated(self) -> bool:
+        """See `LeaseManager`."""
+        return self.leases.is_overheated
+
+    @property
+    def has_name_conflict(self) -> bool:
+        """See `LeaseManager`."""
+        return self.leases.has_name_conflict
+
+    @property
+    def lease(self) -> Lease:
+        """See `LeaseManager`."""
+        return self.leases.lease
+
+    # Membership.
+
+    @property
+    def members(self) -> dict[str, NodeRow]:
+        """The rows of all nodes that have not been removed, including those that are down."""
+        return {name: row for name, row in self.nodes.items() if not row.is_removed}
+
+    @property
+    def is_upgraded(self) -> bool:
+        """See `Ring`."""
+        return self.membership.ring.is_upgraded
+
+    @property
+    def group(self) -> list[str]:
+        """See `Ring`."""
+        return self.membership.ring.group
+
+    def successor_of(self, node: str) -> str:
+        """Returns the next node that is up, or an empty string."""
+        return self.membership.ring.successor_of(node)
+
+    def holder_of(self, home: str) -> str:
+        """Returns the node that holds the accounts that were opened on `home`."""
+        return self.membership.ring.holder_of(home)
+
+    def account_of(self, row: JobRow) -> str:
+        """Returns the name that a job's account has in this node's ledger, if it is held here."""
+        return row.account if row.home == self.name else f"{row.account}@{row.home}"
+
+    # Store events.
+
+    def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
+        """Updates the cached status of a node after it changed in the cluster store."""
+        before, had_lease = self.nodes.get(row.name), self.has_lease(now_ms)
+        if not self.membership.update(row, revision):
+            return
+        self.leases.on_node_update(row, now_ms)
+        self.assignment.assigned.pop(row.name, None)
+        self._announcements.check(row.name, now_ms)
+        if before is not None and (before.state, before.epoch) != (row.state, row.epoch):
+            names = [name for name, job in self.unsettled.items() if job.node == row.name]
+            self._cache.dirty.update(names)
+            self.watch.reread(names)
+            if row.name == self.name and before.epoch != row.epoch:
+                self.watch.reload()
+        if not had_lease and self.has_lease(now_ms):
+            self._cache.dirty.update(self.attempts)
+            self.watch.reread(self.unsettled)
+
+    def on_announcement(self, row: NodeRow, revision: int, now_ms: int) -> None:
+        """Handles an announcement of the node row that has `revision`."""
+        self.on_node_update(row, revision, now_ms)
+        self._announcements.on_announced(row, now_ms)
+
+    def on_rollback(self, now_ms: int) -> None:
+        """Handles a JetStream rollback, such as a restored backup or a wiped store.
+
+        Cached job rows that are newer than the store's are written back to the store. Job
+        assignment is suspended meanwhile.
         """
-        attempt = self._attempt(name, fence)
-        if attempt is not None:
-            attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
-            attempt.is_final |= is_final
-            attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
-            attempt.checkpoint, attempt.event, attempt.results = checkpoint, event, results
+        self._recovery_until_ms = now_ms + LEASE_MS + MARGIN_MS
+        self.membership.clear()
+        self._announcements.clear()
+        self.leases.on_rollback()
+        self._cache.on_rollback()
 
-    def migrate(self, name: str, target: str) -> bool:
-        """Requests a migration; returns False unless the job is running and movable."""
-        row, attempt = self.jobs.get(name), self.attempts.get(name)
-        if row is None or attempt is None or attempt.state != "running" or not row.is_movable:
-            return False
-        if row.vm is None:
-            attempt.target, attempt.is_evacuating = target, self.is_overheated
-        elif not attempt.move.is_active:
-            attempt.move.target = target
-        self._dirty.add(name)
-        return bool(target)
-
-    def cancel_migrations(self) -> None:
-        """Cancels migrations that have not started."""
-        for attempt in self.attempts.values():
-            if not attempt.is_stopping:
-                attempt.target, attempt.is_evacuating = "", False
-                attempt.move.reset()
-
-    def with_local_state(self, row: JobRow) -> JobRow:
-        """Returns a job's row, marked as running if the job has already started on this node.
-
-        The stored row can still say `reserved`, because starts are published with a delay.
-        """
-        attempt = self.attempts.get(row.name)
-        if row.state != "reserved" or attempt is None or not attempt.is_for(row) or not attempt.pid:
-            return row
-        return replace(_with_pid(row, attempt), state="running")
-
-    def _attempt(self, name: str, fence: int) -> LocalAttempt | None:
-        attempt = self.attempts.get(name)
-        self._dirty.add(name)
-        return attempt if attempt is not None and attempt.fence == fence else None
+    def on_write_result(
+        self, action: WriteNode | WriteJob, revision: int | None, now_ms: int
+    ) -> None:
+        """Records a write's result. `revision` is None if rejected or unconfirmed."""
+        if isinstance(action, WriteNode):
+            self.leases.on_write_result(action)
+            if revision is not None:
+                self.on_node_update(action.row, revision, now_ms)
+                self._announcements.check(action.row.name, now_ms, is_writer=True)
+            return
+        self._cache.on_write_result(action, revision, now_ms)
+        if revision is None:
+            self.watch.on_write_failed(action.row.name)
+        else:
+            self.watch.on_written(action.row, revision, now_ms)
 
     # Reconciliation.
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a reconciliation pass is due before the next timer."""
+        has_news = self.membership.changes != self._membership_changes
+        return bool(self._cache.dirty) or has_news or self.watch.has_work
 
     def reconcile(self, now_ms: int) -> list[Action]:
         """Runs one reconciliation pass and returns the actions to execute."""
         actions: list[Action] = []
-        self._advance_clock(now_ms)
-        self._renew_lease(now_ms, actions)
-        if now_ms - self._scanned_ms >= 1_000:
-            self._scanned_ms = now_ms
-            self._fence_expired(now_ms, actions)
-            self._dirty.update(name for name, job in self.jobs.items() if job.state != "ended")
-            self._dirty.update(self.attempts, self._rows_to_restore)
-        dirty, self._dirty = self._dirty, set()
-        for name in sorted(dirty):
-            failed = self._failed_writes.get(name)
-            if failed is not None:
-                is_same = failed.revision == self.revision_of(name)
-                if is_same and 0 <= now_ms - failed.at_ms < RETRY_MS:
-                    self._dirty.add(name)
-                    continue
-                del self._failed_writes[name]
-            if ("job", name) not in self._writes_in_flight:
-                self._reconcile_job(name, now_ms, actions)
+        cache = self._cache
+        if self._is_responsive():
+            self.leases.renew(now_ms, cache.attempts.values(), actions)
+        if self.membership.changes != self._membership_changes:
+            self._membership_changes = self.membership.changes
+            self.watch.on_membership_change(now_ms)
+        if self.leases.has_name_conflict:
+            for name, attempt in cache.attempts.items():
+                if attempt.is_active:
+                    self._owned.stop_unowned(name, attempt, actions)
+            return actions
+        self._announcements.poll(now_ms, actions)
+        self.watch.poll(actions)
+        if now_ms - self._swept_ms >= SWEEP_MS:
+            self._swept_ms = now_ms
+            self._sweep(now_ms, actions)
+        if self.queue.held and self.capacity.free().cores > 0:
+            cache.dirty.update(self.queue.held)
+        for name in cache.take_dirty(now_ms):
+            self._reconcile_job(name, now_ms, actions)
         return actions
 
-    # Jobs.
+    def _sweep(self, now_ms: int, actions: list[Action]) -> None:
+        cache = self._cache
+        if self.has_lease(now_ms):
+            self.leases.fence_expired(actions)
+            self.watch.sweep(now_ms, actions)
+            if self.may_assign(now_ms):
+                self.queue.end_stall(now_ms, actions)
+        local = (cache.unsettled.get(name) for name in cache.attempts)
+        if (
+            has_evacuees := any(row and row.discount_ppm for row in local)
+        ) != self.metrics.has_evacuees:
+            self.metrics = replace(self.metrics, has_evacuees=has_evacuees)
+            self.request_heartbeat()
+        cache.dirty.update(name for name, job in cache.unsettled.items() if job.state != "ended")
+        cache.dirty.update(
+            cache.attempts, cache.to_restore, self.assignment.queued, self.queue.held
+        )
+
+    def may_assign(self, now_ms: int) -> bool:
+        """Returns whether this node may claim waiting jobs, or offer them to peers."""
+        return now_ms >= self._recovery_until_ms and self._is_responsive()
 
     def _reconcile_job(self, name: str, now_ms: int, actions: list[Action]) -> None:
-        row, attempt = self.jobs.get(name), self.attempts.get(name)
-        if name in self._rows_to_restore:
-            self._restore_row(name, now_ms, actions)
+        cache = self._cache
+        row, attempt = cache.rows.get(name), cache.attempts.get(name)
+        self.capacity.claimed.pop(name, None)
+        is_queued = self.queue.track(name, row, now_ms)
+        if name in cache.to_restore:
+            if now_ms > self._recovery_until_ms - LEASE_MS:  # The store has been reloaded by now.
+                actions.append(cache.write(cache.to_restore[name]))
             return
-        if row is not None and row.id in self.withdrawn and row.state != "ended":
-            self._write(replace(row, state="ended", ending=_WITHDRAWN, refused=()), actions)
+        if row is not None and row.id in cache.withdrawn and row.state != "ended":
+            actions.append(cache.write(replace(row, state="ended", ending=_WITHDRAWN, refused=())))
             return
-        if attempt is not None and (
-            row is None
-            or not attempt.is_for(row)
-            or row.node != self.name
-            or row.state in ("waiting", "ended")
-        ):
-            self._stop_unowned(name, attempt, actions)
-            if name in self.attempts:
+        is_owned = (
+            row is not None and row.node == self.name and row.state in ("reserved", "running")
+        )
+        if attempt is not None and not (is_owned and row and attempt.is_for(row)):
+            self._owned.stop_unowned(name, attempt, actions)
+            if name in cache.attempts:
                 return
             attempt = None
         if row is not None and row.state != "ended" and self.has_lease(now_ms):
-            if row.node == self.name and row.state in ("reserved", "running"):
-                self._reconcile_owned(row, attempt, now_ms, actions)
-            elif now_ms < self._recovery_until_ms:
-                pass
-            elif row.state == "waiting":
-                self._place(row, now_ms, actions)
-            else:
-                self._take_over(row, now_ms, actions)
-        if ("job", name) not in self._writes_in_flight:
-            self._amend(name, row, actions)
+            if is_owned:
+                self._owned.reconcile(row, attempt, now_ms, actions)
+            elif self.may_assign(now_ms):
+                self._assign(row, now_ms, actions, is_queued=is_queued)
+        cache.flush_amendments(name, actions)
 
-    def _restore_row(self, name: str, now_ms: int, actions: list[Action]) -> None:
-        """Writes back a job row that JetStream lost, after waiting for the store to be reloaded."""
-        if now_ms > self._recovery_until_ms - LEASE_MS:
-            self._write(self._rows_to_restore[name], actions)
-
-    def _amend(self, name: str, row: JobRow | None, actions: list[Action]) -> None:
-        """Writes a job's queued updates to the store, or drops them if they change nothing."""
-        changes = self._amendments.get(name, [])
-        changed = row
-        for change in changes:
-            changed = None if changed is None else change(changed)
-        if changed is None or changed == row:
-            self._amendments.pop(name, None)
-        else:
-            self._write(row if row is not None else changed, actions)
-
-    def _stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Stops the local process of a job that is no longer assigned to this node."""
-        if attempt.state in ("ended", "refused"):
-            row = self.jobs.get(name)
-            if row is not None and row.id == attempt.id and _with_billed_pid(row, attempt) != row:
-                self._write(_with_billed_pid(row, attempt), actions)
-            else:
-                del self.attempts[name]
-        elif not attempt.is_stopping:
-            attempt.is_stopping = True
-            actions.append(
-                Stop(name, attempt.fence, "reassigned", "the job was reassigned to another node")
-            )
-
-    def _reconcile_owned(
-        self, row: JobRow, attempt: LocalAttempt | None, now_ms: int, actions: list[Action]
-    ) -> None:
-        """Reconciles a job assigned to this node."""
-        if row.epoch != self.epoch:
-            # Reclaim a job from an earlier epoch that no peer has taken over.
-            self._write(replace(row, epoch=self.epoch), actions)
-        elif attempt is None and self._has_name_conflict(row):
-            self._write(
-                replace(row, state="ended", ending=encode_error(name_taken_error(row.name))),
-                actions,
-            )
-        elif attempt is None:
-            self._assigned[self.name] = max(0, self._assigned.get(self.name, 0) - 1)
-            epoch = row.epoch if row.state == "reserved" else 0
-            self.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
-            actions.append(Start(row))
-        elif attempt.state == "refused":
-            if attempt.is_final:
-                self._write(self._ended_row(row, attempt), actions)
-            else:
-                refused = (*row.refused, self.name)
-                row = replace(
-                    _with_grant_released(row), refused=refused, reason=attempt.exit_record
-                )
-                self._offer(row, actions)
-        elif attempt.state == "ended":
-            row = row if attempt.results is None else attempt.results(row)
-            if attempt.checkpoint is None or attempt.is_final:
-                self._finish_or_restart(row, attempt, actions)
-            else:
-                self._hand_over(_with_pid(row, attempt), attempt, actions)
-        elif attempt.state == "running":
-            self._reconcile_running(row, attempt, now_ms, actions)
-
-    def _reconcile_running(
-        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
-    ) -> None:
-        """Publishes that a local job is running, and moves it if it must leave this node."""
-        if attempt.epoch != self.epoch:
-            attempt.epoch = self.epoch
-            actions.append(Renew(row.name, self.epoch))
-        if row.vm is None:
-            if self.is_draining and not attempt.target and row.is_movable:
-                attempt.target = self._choose_node(row, exclude=self.name)
-        elif row.state == "running" and row.vm.checkpoint is None and not self.is_shutting_down:
-            self._move_vm(row, attempt, now_ms, actions)
-        if attempt.seen_ms is None:
-            attempt.seen_ms = now_ms
-        is_short = row.home == self.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
-        if row.state == "reserved" and not is_short:
-            self._write(replace(_with_pid(row, attempt), state="running"), actions)
-        elif attempt.target and not attempt.is_stopping:
-            attempt.is_stopping = True
-            reason = f"migrating to node {attempt.target}"
-            actions.append(Stop(row.name, attempt.fence, "migrated", reason))
-
-    def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Marks a job as ended or reschedules it, according to its restart policy."""
-        row = _with_pid(row, attempt)
-        has_failed = attempt.has_failed and not attempt.is_stopping
-        was_interrupted = attempt.is_lost or attempt.is_stopping
-        should_restart = {
-            "never": False,
-            "lost": attempt.is_lost or bool(attempt.target),
-            "on-failure": row.failures < row.retries if has_failed else was_interrupted,
-            "always": True,
-        }[row.restart]
-        if should_restart and not attempt.is_final:
-            row = vm_rows.restarted(row, _restart_cause(row, attempt))
-            row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
-            is_evacuated = attempt.is_evacuating and bool(attempt.target)
-            row = replace(row, evacuated_from=self.name if is_evacuated else "")
-            row = replace(row, previous_cost=row.previous_cost + attempt.cost)
-            failures = row.failures + has_failed
-            delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
-            row = replace(row, failures=failures, retry_delay_ns=delay_ns)
-            self._offer(row, actions, target=attempt.target)
-        else:
-            self._write(self._ended_row(row, attempt), actions)
-
-    def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
-        if row.vm is not None and not attempt.exit_record:
-            row = replace(row, pid=0)  # The engine has no record of the process.
-        return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
-
-    def _has_name_conflict(self, row: JobRow) -> bool:
-        """Returns whether a peer claimed the job's name for a pinned process before submission."""
-        claim = self.name_claims.get(row.name)
-        return (
-            claim is not None
-            and row.fence == 1
-            and row.state == "reserved"
-            and claim.node != self.name
-            and claim.revision < self._job_revisions[row.name].revision
-        )
-
-
-def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:
-    """Explains why a VM loses its progress; empty if its command exited by itself."""
-    if attempt.target:
-        return f"no node could take its checkpoint from node {row.node}"
-    return f"its state was lost on node {row.node}" if attempt.is_lost else ""
-
-
-def _with_grant_released(row: JobRow) -> JobRow:
-    """Removes a remote attempt that failed to start from a job's row, and returns the row.
-
-    The next attempt reuses the credits that were reserved for the removed attempt.
-    """
-    if not row.lives or row.lives[-1].fence != row.fence:
-        return row
-    return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))
-
-
-def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
-    """Returns the job's state with the ID of its local process filled in."""
-    return replace(_with_billed_pid(row, local), pid=local.pid or row.pid)
-
-
-def _with_billed_pid(row: JobRow, local: LocalAttempt) -> JobRow:
-    """Returns the job's state with the process ID from which an overdue bill is computed."""
-    attempts = tuple(
-        replace(attempt, pid=local.pid or attempt.pid) if attempt.fence == local.fence else attempt
-        for attempt in row.lives
-    )
-    return replace(row, lives=attempts)
+    def _assign(self, row: JobRow, now_ms: int, actions: list[Action], *, is_queued: bool) -> None:
+        if row.state != "waiting":
+            self._coordination.take_over(row, actions)
+        elif is_queued and (not row.refused or self.assignment.choose_node(row)):
+            self.queue.place(row, now_ms, actions)
+        else:  # Also gives a queued job that every node has refused another round.
+            self._coordination.place(row, now_ms, actions)

@@ -13,7 +13,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import (
+    QUEUE_SCHEMA,
+    ROW_BYTES_MAX,
+    SCHEMA_VERSION,
+    JobRow,
+    NodeRow,
+)
 from maxwell.config.job_options import JOB_OPTIONS
 
 _OVERHEAD_BYTES: Final = 1_024
@@ -22,7 +28,7 @@ _TRUNCATED_LENGTH: Final = 4_096
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason", "batch",
+    "reason", "batch", "memory_bytes", "is_urgent",
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
@@ -45,7 +51,7 @@ _node_decoder: Final = msgspec.json.Decoder(NodeRow)
 _job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
-def with_required_schema(row: JobRow) -> JobRow:
+def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     """Returns a new job's row with the lowest schema version that can represent it."""
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, object] = submission.get("process") or {}
@@ -56,7 +62,7 @@ def with_required_schema(row: JobRow) -> JobRow:
         and submission.keys() <= _V1_SUBMISSION_FIELDS
         and row.restart in _V1_RESTARTS
     )
-    return replace(row, schema=max([1 if is_v1 else 2, *versions]))
+    return replace(row, schema=max(minimum, 1 if is_v1 else 2, *versions))
 
 
 def encode_row(row: NodeRow | JobRow) -> bytes:
@@ -70,6 +76,17 @@ def encode_row(row: NodeRow | JobRow) -> bytes:
                 ending[key] = value[:_TRUNCATED_LENGTH]
         data = _encode(replace(row, ending=_encode(ending).decode()))
     return data if row.schema == 1 else _encode(_Envelope(row.schema, msgspec.Raw(data)))
+
+
+def encode_with_revision(row: NodeRow | JobRow, revision: int) -> bytes:
+    """Encodes a copy of a stored row, for an announcement or a notification."""
+    return b"%d %b" % (revision, encode_row(row))
+
+
+def split_revision(data: bytes) -> tuple[int, bytes]:
+    """Returns the revision and the encoded row of such a copy, or raises `DecodeError`."""
+    digits, _, row = data.partition(b" ")
+    return msgspec.json.decode(digits, type=int), row
 
 
 def decode_node(data: bytes) -> NodeRow:

@@ -45,6 +45,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     schema_max: int = 1
     """The newest schema version that the node supports."""
     beat: int = 0
+    """A random number, by which a node recognises its own heartbeats."""
     state: NodeState = "up"
     is_removed: bool = False
     """Set by `maxwell node rm`, and cleared by the node's next heartbeat.
@@ -75,6 +76,12 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The model providers that the node's environment configures."""
     discount_ppm: int = 0
     """The credits per microjoule that the node waives for jobs that leave an overheated peer."""
+    has_evacuees: bool = False
+    """Whether the node runs a job at that discount."""
+    instance: str = ""
+    """Identifies the machine's boot and the copy of the state directory that wrote this row."""
+    memory_bytes: int = 0
+    """The memory that the node has for jobs; 0 if unknown."""
     adopted: tuple[str, ...] = ()
     """The nodes whose accounts this node has taken over."""
     has_env_key: bool = False
@@ -265,6 +272,18 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The latest attempt's `RemoteAttempt.discount_ppm`, which outlasts its bill."""
     batch: str = ""
     """The name of the job's batch. An older node may drop it."""
+
+    memory_bytes: int = 0
+    """The memory that a node must have free to take the job. An older node may drop it."""
+    is_urgent: bool = False
+    """Whether the job joins a node's auction without waiting for cores. Also droppable."""
+    failed_on: tuple[str, ...] = ()
+    """The nodes of the latest failed attempts, which a retry avoids. Also droppable."""
+
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether the row only reserves the name of a pinned process on `superseded_on`."""
+        return bool(self.superseded_on) and not self.work
 
     @property
     def is_settled(self) -> bool:

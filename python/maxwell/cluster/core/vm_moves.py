@@ -8,10 +8,13 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, MoveVm
-from maxwell.cluster.core.assignment import JobAssignment
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.state_cache import LocalAttempt, MoveFailure, VmMove
+    from maxwell.cluster.core.assignment import JobAssignment
+    from maxwell.cluster.core.attempts import LocalAttempt, MoveFailure, VmMove
+    from maxwell.cluster.core.job_cache import JobCache
+    from maxwell.cluster.core.leases import LeaseManager
+    from maxwell.cluster.core.membership import Membership
     from maxwell.cluster.core.state_schema import JobRow
 
 MOVE_RETRY_MS: Final = 20_000
@@ -20,46 +23,50 @@ MOVE_ROUNDS_MAX: Final = 3
 """A VM with a restart policy is restarted after it has tried every eligible node this often."""
 
 
-class VmMoves(JobAssignment):
+class VmMoves:
     """Moves the VMs that must leave this node.
 
     A VM keeps its assignment until the target has a verified copy of its checkpoint. Until then,
     any failure resumes the VM here.
     """
 
+    def __init__(
+        self, members: Membership, cache: JobCache, leases: LeaseManager, assignment: JobAssignment
+    ) -> None:
+        self._members, self._cache, self._leases = members, cache, leases
+        self._assignment = assignment
+
     def on_move_failed(self, name: str, fence: int, failure: MoveFailure, reason: str) -> None:
         """Records that a VM could not be sent to its target and continues on this node."""
-        attempt = self.attempts.get(name)
+        attempt = self._cache.attempts.get(name)
         if attempt is None or attempt.fence != fence or not attempt.move.is_active:
             return
         move = attempt.move
         move.is_active = False
         move.failed[move.target] = failure
-        text = f"Could not move to node {move.target}, so it continued on node {self.name}"
-        self.amend(name, attempt.id, vm_rows.add_event(f"{text}: {reason}."))
+        text = f"Could not move to node {move.target}, so it continued on node {self._members.name}"
+        self._cache.amend(name, attempt.id, vm_rows.add_event(f"{text}: {reason}."))
 
-    def _move_vm(
-        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
-    ) -> None:
+    def move(self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]) -> None:
         """Starts moving a running VM if that is due and a node can take it."""
         move = attempt.move
         if move.is_active or attempt.target or now_ms < move.retry_at_ms:
             return
-        if not (move.target or self.is_draining):
+        if not (move.target or self._leases.is_draining):
             return
-        untried = replace(row, refused=(self.name, *move.failed))
-        requested = self.nodes.get(move.target)
-        if requested is not None and self._is_eligible(untried, requested):
+        untried = replace(row, refused=(self._members.name, *move.failed))
+        requested = self._members.nodes.get(move.target)
+        if requested is not None and self._assignment.is_eligible(untried, requested):
             target = move.target
-        elif self.is_draining or self.is_overheated:
-            target = self._choose_node(untried)
+        elif self._leases.is_draining or self._leases.is_overheated:
+            target = self._assignment.choose_node(untried)
         else:
             move.reset()  # A move to a cheaper node is optional.
             return
         if target:
-            self._count_assignment(target)
+            self._assignment.count_assignment(target)
             move.target, move.is_active = target, True
-            attempt.is_evacuating = self.is_overheated
+            attempt.is_evacuating = self._leases.is_overheated
             actions.append(MoveVm(row, target, self._move_cause(target)))
         elif move.failed:
             attempt.target = self._end_round(row, move, now_ms)
@@ -73,14 +80,16 @@ class VmMoves(JobAssignment):
         move.retry_at_ms = now_ms + MOVE_RETRY_MS
         if not is_hopeless or row.restart == "never":
             return ""
-        return self._choose_node(replace(row, refused=(self.name, *unsupported)))
+        return self._assignment.choose_node(
+            replace(row, refused=(self._members.name, *unsupported))
+        )
 
     def _move_cause(self, target: str) -> str:
-        if self.is_overheated:
+        if self._leases.is_overheated:
             return "the node overheated"
-        return "the node was drained" if self.is_draining else f"node {target} was cheaper"
+        return "the node was drained" if self._leases.is_draining else f"node {target} was cheaper"
 
-    def _hand_over(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
+    def hand_over(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Offers a suspended VM to the nodes that have its checkpoint, in a single write."""
         assert attempt.checkpoint is not None
         row = vm_rows.suspended(row, attempt.checkpoint, attempt.cost)
@@ -89,6 +98,6 @@ class VmMoves(JobAssignment):
             refused=(),
             reason="",
             usage=attempt.usage or row.usage,
-            evacuated_from=self.name if attempt.is_evacuating else "",
+            evacuated_from=self._members.name if attempt.is_evacuating else "",
         )
-        self._offer(row, actions)
+        actions.append(self._assignment.offer(row))

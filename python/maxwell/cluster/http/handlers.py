@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
-from starlette.requests import Request
 from starlette.responses import Response
+from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.api.batch_totals import with_batch_totals
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
     describe_funding_wait,
     describe_status,
     failure_of,
     process_of,
-    with_job_cost,
 )
 from maxwell.cluster.core.move_explanation import describe_cost, describe_history
 from maxwell.cluster.http.fund import JobFunding
@@ -26,8 +24,10 @@ from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
+from maxwell.cluster.http.process_list import ProcessLister, with_job_details
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
+from maxwell.cluster.jobs.name_reservations import NAMES_PATH
 from maxwell.cluster.node_api_models import NODES
 from maxwell.config.batches import split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
@@ -36,13 +36,12 @@ from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, e
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from starlette.routing import Route
+    from starlette.requests import Request
 
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.usage import ClusterUsage
@@ -51,7 +50,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
 
-_process_list_decoder: Final = msgspec.json.Decoder(list[api.Process])
+BATCH_TIMEOUT_S: Final = PEER_TIMEOUT_S / 3
+"""Limits the wait for a batch's running jobs, because a peer may be waiting for its status."""
 _process_decoder: Final = msgspec.json.Decoder(api.Process)
 
 
@@ -71,15 +71,43 @@ class LocalHandlers(Handlers):
         super().__init__(engine, history, logs, uploads)
         self._member = member
         self.name = member.name
+        self._locator = JobLocator(member, engine)
+        self._lister = ProcessLister(member, engine, self._locator)
+
+    async def process(self, request: Request) -> Response:
+        """Returns the status of a local process or batch."""
+        batch = await self._spread_batch(request)
+        return await super().process(request) if batch is None else json_response(batch)
+
+    async def _spread_batch(self, request: Request) -> api.Process | None:
+        """Returns a local batch that has active cluster jobs, with their usage added."""
+        name: str = request.path_params["name"]
+        if REQUEST_GRANT.get() or not self._member.pinned.is_live(name):
+            return None
+        nodes = {
+            row.node
+            for row in self._member.reconciler.unsettled.values()
+            if row.state != "ended" and split_member_name(row.name)[0] == name
+        }
+        if not nodes:
+            return None
+        wanted = messages.ListProcesses(prefix=name)
+        listed = await self._lister.processes(wanted, nodes, timeout_s=BATCH_TIMEOUT_S)
+        return next((p for p in listed if p.name == name and p.batch), None)
 
     async def why(self, request: Request) -> Response:
         """Explains a local process's state, its moves, and why it has not left this node."""
+        if (batch := await self._spread_batch(request)) is not None:
+            from maxwell.observe.process_list_format import bill_text, exit_status_text
+
+            text = f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
+            return Response(text, media_type="text/plain")
         response = await super().why(request)
         if REQUEST_GRANT.get():
             return response
         name, reconciler = request.path_params["name"], self._member.reconciler
         listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
-        process, row = listing.processes[0], self._member.jobs.get(name)
+        process, row = listing.processes[0], await self._member.find_job(name)
         row = row and reconciler.with_local_state(row)
         text = ""
         if row is not None and (row.node, row.pid) == (self.name, process.pid):
@@ -167,16 +195,19 @@ class ClusterHandlers(LocalHandlers):
         member: Member,
     ) -> None:
         super().__init__(engine, history, logs, uploads, member)
-        self._locator = JobLocator(member, engine)
         self.killer: Final = JobKiller(member, self._process_response)
         self.router: Final = SubmissionRouter(
             member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
         )
         self.funding: Final = JobFunding(member, engine)
-        self.peer_routes: Final[list[Route]] = []
+        self.peer_routes: Final = [
+            self._lister.peer_route,
+            Route(f"{NAMES_PATH}{{name}}", self._serve_name),
+        ]
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
+        await self._member.wait_until(lambda: not self._member.is_awaiting_lease)
         if not self._member.is_connected:
             return await super().take(submission)
         return await self.router.submit(submission)
@@ -186,10 +217,7 @@ class ClusterHandlers(LocalHandlers):
         return await self.cluster_usage.add_peers(request, await super().usage(request))
 
     def _event_lines(self, request: Request, feed: EventQueue) -> AsyncIterator[bytes]:
-        async def list_active() -> list[api.Process]:
-            response = await self.processes(Request({**request.scope, "query_string": b""}))
-            return _process_list_decoder.decode(response.body)
-
+        list_active = partial(self._lister.processes, messages.ListProcesses())
         return with_cluster_samples(super()._event_lines(request, feed), self._member, list_active)
 
     # Process endpoints.
@@ -197,49 +225,17 @@ class ClusterHandlers(LocalHandlers):
     async def processes(self, request: Request) -> Response:
         """Lists processes on all nodes, and jobs awaiting placement."""
         include_exited = request.query_params.get("all") in ("1", "true")
-        peers = self._locator.peers.nodes
-        responses = await asyncio.gather(
-            *(self._list_peer(node, request.url.query) for node in peers)
-        )
-        prefix: str = request.scope.get(NAME_PREFIX, "")
-        local = await self._engine.request(
-            messages.ListProcesses(include_exited, prefix), messages.ProcessList
-        )
-        listed = [(self.name, local.processes), *zip(peers, responses, strict=True)]
-        found: list[api.Process] = []
-        for node, processes in listed:
-            found += [
-                self._with_job_details(p, node) for p in processes if self._is_current(p, node)
-            ]
-        shown = {process.name for process in found}
-        for row in self._member.jobs.values():
-            is_wanted = row.name.startswith(prefix) and (include_exited or row.state != "ended")
-            if is_wanted and row.name not in shown:
-                found.append(process_of(row, is_lost=self._locator.is_lost(row)))
-        found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
-        return json_response(with_batch_totals(found, remote_only=True))
-
-    async def _spread_batch(self, request: Request) -> api.Process | None:
-        """Returns the requested batch if it has active cluster jobs, with their usage added."""
-        name: str = request.path_params["name"]
-        active = (row.name for row in self._member.jobs.values() if row.state != "ended")
-        if REQUEST_GRANT.get() or not any(split_member_name(job)[0] == name for job in active):
-            return None
-        response = await self.processes(Request({**request.scope, "query_string": b""}))
-        listed = _process_list_decoder.decode(response.body)
-        return next((p for p in listed if p.name == name and p.batch), None)
+        wanted = messages.ListProcesses(include_exited, request.scope.get(NAME_PREFIX, ""))
+        return json_response(await self._lister.processes(wanted))
 
     def _with_job_details(self, process: api.Process, node: str) -> api.Process:
-        """Adds the node name to a process status. For a job, also adds account and warnings."""
         row = self._member.jobs.get(process.name)
-        row = row and self._member.reconciler.with_local_state(row)
-        if row is not None and (row.node, row.pid) == (node, process.pid):
-            warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
-            process = replace(
-                process, node=node, restart=row.restart, account=row.account, warnings=warnings
-            )
-            return with_job_cost(process, row)
-        return replace(process, node=node)
+        return with_job_details(
+            process, node, row and self._member.reconciler.with_local_state(row)
+        )
+
+    async def _serve_name(self, request: Request) -> Response:
+        return json_response(self._member.pinned.is_used(request.path_params["name"]))
 
     async def _process_response(
         self,
@@ -253,28 +249,10 @@ class ClusterHandlers(LocalHandlers):
         self._remember_bid(operation, found)
         return json_response(self._with_job_details(found, self.name))
 
-    def _is_current(self, process: api.Process, node: str) -> bool:
-        """Returns False for an exited process whose job has since restarted or moved."""
-        row = self._member.jobs.get(process.name)
-        if row is not None and row.superseded_on:
-            return (node, process.pid) not in row.previous
-        is_present = row is None or (row.node, row.pid) == (node, process.pid)
-        return is_present or process.outcome is None
-
-    async def _list_peer(self, node: str, query: str) -> list[api.Process]:
-        try:
-            path = f"{api.API}/processes{'?' if query else ''}{query}"
-            response = await self._member.relay.request(node, "GET", path, timeout_s=PEER_TIMEOUT_S)
-        except MaxwellError:
-            return []
-        return _process_list_decoder.decode(response.body)
-
     async def process(self, request: Request) -> Response:
         """Returns the status of a process on any node."""
         row = await self._locator.remote_job(request)
         if row is None:
-            if (batch := await self._spread_batch(request)) is not None:
-                return json_response(batch)
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
             return json_response(process_of(row, is_lost=self._locator.is_lost(row)))
@@ -292,8 +270,11 @@ class ClusterHandlers(LocalHandlers):
             return await self._locator.route_to_owner(request, super().wait)
 
         async def ending() -> AsyncIterator[bytes]:
-            await self._member.wait_until(lambda: self._has_ended(row) or self._is_stranded(row))
+            await self._member.wait_until(
+                lambda: self._has_ended(row) or self._is_stranded(row), job=row.name
+            )
             found = self._member.jobs.get(row.name, row)
+            found = row if found.is_placeholder else found
             ending = process_of(found)
             if found.state != "ended":
                 ending = with_node_down(ending)
@@ -317,11 +298,6 @@ class ClusterHandlers(LocalHandlers):
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""
         row = await self._locator.remote_job(request)
-        if row is None and (batch := await self._spread_batch(request)) is not None:
-            from maxwell.observe.process_list_format import bill_text, exit_status_text
-
-            text = f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
-            return Response(text, media_type="text/plain")
         if row is None:
             return await self._locator.route_to_owner(request, super().why)
         is_lost = self._locator.is_lost(row)

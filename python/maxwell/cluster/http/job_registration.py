@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import name_taken_error
 from maxwell.daemon.name_generator import NameGenerator
-from maxwell.errors import MaxwellError, NodeError
+from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -25,7 +25,8 @@ REGISTER_TIMEOUT_S: Final = 20.0
 """A submission is rejected if the cluster store does not confirm it within this time."""
 WRITE_RETRY_S: Final = 1.0
 """Delay before retrying an unconfirmed write."""
-NAMES_MAX: Final = 10_000
+SEQUENTIAL_NAMES: Final = 16
+NAMES_MAX: Final = 64
 """Maximum number of generated names to try for one job."""
 
 
@@ -49,6 +50,7 @@ class JobRegistration:
     def __init__(self, member: Member, is_live: Callable[[str], Awaitable[bool]]) -> None:
         self._member = member
         self._is_live = is_live
+        self._names = NameGenerator()
         self._pending: dict[str, asyncio.Task[JobRow]] = {}
         """Pending registrations by job ID, so that retries share one result."""
 
@@ -79,21 +81,24 @@ class JobRegistration:
     async def _register(self, row: JobRow, *, is_named: bool) -> JobRow:
         reconciler, stem = self._member.reconciler, row.name
         reconciler.withdrawn.pop(row.id, None)
-        for existing in reconciler.jobs.values():
+        for existing in () if row.batch else reconciler.jobs.values():
             if existing.id == row.id:
                 return existing
         registration = _PendingRegistration(self._member, row)
-        stored = None
+        stored, names = None, self._names.candidates(stem)
         try:
-            for name in islice(NameGenerator().candidates(stem), NAMES_MAX):
-                existing = reconciler.jobs.get(name)
+            for tries in range(1 if is_named else NAMES_MAX):
+                # Each name costs a read, so skip ahead if other nodes have taken many.
+                name = next(islice(names, max(0, tries - SEQUENTIAL_NAMES) ** 3, None))
+                existing = await self._member.find_job(name)
+                if existing is not None and existing.id == row.id:
+                    stored = existing
+                    return existing
                 is_free = existing is None or (existing.state == "ended" and is_named)
                 if is_free and not await self._is_live(name):
-                    stored = await registration.write(name)
+                    stored = await registration.write(name, existing)
                     if stored.id == row.id:
                         return stored
-                if is_named:
-                    break
         finally:
             await registration.release_unused(stored)
         raise name_taken_error(stem)
@@ -108,43 +113,60 @@ class _PendingRegistration:
         self._unconfirmed: WriteJob | None = None
         """The latest write that was sent without a confirmation, and so may still be applied."""
 
-    async def write(self, name: str) -> JobRow:
-        """Tries to create the job's row under `name`, and returns the row stored under it.
+    async def write(self, name: str, before: JobRow | None) -> JobRow:
+        """Tries to create the job's row under `name`, over `before`, and returns the stored row.
 
         The returned row belongs to another job if that job took the name first.
 
         Trying another name before the outcome is known could run the job twice.
         """
         member, reconciler = self._member, self._member.reconciler
-        seen = before = reconciler.jobs.get(name)
-        while True:
-            row = replace(self._row, name=name)
-            target = reconciler.pick_node(row)
-            if target != member.name and not row.grants:
-                grant = await member.billing.reserve(row.account, row.funds)
-                self._row = replace(self._row, grants=(grant,))
-                row = replace(row, grants=(grant,))
-            action = reconciler.submit(row, target)
+        while member.now_ms() <= self._deadline_ms:
+            target = await self._choose_target()
+            seen = reconciler.jobs.get(name)
+            if seen is not None and (before is None or _user_of(seen) != _user_of(before)):
+                self._unconfirmed = None
+                return seen
+            action = reconciler.submit(replace(self._row, name=name), target)
             is_sent = action is not None and member.relay.is_connected
             try:
                 if action is not None and await member.write(action) is not None:
                     return action.row
             except NodeError as error:
-                reconciler.withdraw(row.id)  # An earlier write may still be applied.
+                self._withdraw()  # An earlier write may still be applied.
                 error.message += f": {name!r} was not submitted"
                 raise
-            # The write conflicted or timed out; the watch will show the outcome.
+            # The write conflicted or timed out; the row's next update shows the outcome.
             self._unconfirmed = action if is_sent else self._unconfirmed
             await member.wait_until(
-                lambda seen=seen: reconciler.jobs.get(name) is not seen, timeout_s=WRITE_RETRY_S
+                lambda seen=seen: reconciler.jobs.get(name) is not seen,
+                timeout_s=WRITE_RETRY_S,
+                job=name,
             )
-            seen = reconciler.jobs.get(name)
-            if seen is not None and (before is None or seen.id != before.id):
-                self._unconfirmed = None
-                return seen
-            if member.now_ms() > self._deadline_ms:
-                reconciler.withdraw(row.id)
-                raise cluster_timeout_error(f"{name!r} was not submitted")
+        if (seen := reconciler.jobs.get(name)) is not None and seen.id == self._row.id:
+            return seen
+        self._withdraw()
+        raise cluster_timeout_error(f"{name!r} was not submitted")
+
+    async def _choose_target(self) -> str:
+        """Returns the job's first node, and reserves its funds unless that is its home node."""
+        member, row = self._member, self._row
+        assignment = member.reconciler.assignment
+        target = assignment.first_node(row)
+        if target == row.home or row.grants:
+            return target
+        try:
+            grant = await member.billing.reserve(member.reconciler.account_of(row), row.funds)
+        except InsufficientEnergy:
+            if assignment.choose_node(row) != member.name:
+                raise
+            return member.name  # The engine lets it wait for income, or rejects it.
+        self._row = replace(row, grants=(grant,))
+        return assignment.first_node(row) if target == member.name else target
+
+    def _withdraw(self) -> None:
+        if not self._row.batch:  # A batch submits the same job again, perhaps on another node.
+            self._member.reconciler.withdraw(self._row.id)
 
     async def release_unused(self, stored: JobRow | None) -> None:
         """Refunds the credit reservation that was made for this job, unless its row needs it."""
@@ -161,6 +183,7 @@ class _PendingRegistration:
     async def _is_abandoned(self, grant: str, write: WriteJob) -> bool:
         """Returns whether `write` can no longer be applied, and no job has its reservation."""
         name, reconciler = write.row.name, self._member.reconciler
+        await self._member.find_job(name)
         if reconciler.revision_of(name) in (0, write.last):
             await self._member.invalidate_writes(name)
             return False
@@ -170,3 +193,8 @@ class _PendingRegistration:
         if stored is None or stored.id != self._row.id:
             return False
         return grant in (*stored.grants, *(attempt.grant for attempt in stored.lives))
+
+
+def _user_of(row: JobRow) -> tuple[str, str]:
+    """Identifies the job or pinned process that last used a row's name."""
+    return row.id, row.superseded_on

@@ -43,7 +43,10 @@ class JobLocator:
     async def job(self, request: Request) -> JobRow | None:
         """Returns the requested job's state, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
-        row = self._member.jobs.get(name)
+        member = self._member
+        if member.pinned.is_live(name) and name not in member.reconciler.attempts:
+            return None  # A local pinned process with this name takes precedence.
+        row = await member.find_job(name)
         if (
             row is not None
             and row.state == "ended"
@@ -52,8 +55,6 @@ class JobLocator:
             return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:
             return None if row is None else self._member.reconciler.with_local_state(row)
-        if self._member.pinned.is_live(name) and name not in self._member.reconciler.attempts:
-            return None  # A local pinned process with this name takes precedence.
         return await self._refresh_reserved(row)
 
     async def _refresh_reserved(self, row: JobRow) -> JobRow:

@@ -58,7 +58,7 @@ class JobKiller:
                 return True
             return (current.node, current.fence) != (member.name, row.fence)
 
-        if not await member.wait_until(has_moved_on, timeout_s=KILL_TIMEOUT_S):
+        if not await member.wait_until(has_moved_on, timeout_s=KILL_TIMEOUT_S, job=row.name):
             raise cluster_timeout_error(f"{row.name!r} was not killed")
         member.local_jobs.killed.discard(row.name)
         current = member.jobs.get(row.name)
@@ -118,7 +118,9 @@ class JobKiller:
                 error.message += f": {row.name!r} was not killed"
                 raise
             await member.wait_until(
-                lambda: reconciler.jobs.get(row.name) is not row, timeout_s=WRITE_RETRY_S
+                lambda: reconciler.jobs.get(row.name) is not row,
+                timeout_s=WRITE_RETRY_S,
+                job=row.name,
             )
             current = reconciler.jobs.get(row.name)
             if current is None or current.id != row.id or current.state == "ended":

@@ -1,4 +1,4 @@
-"""Looks up pinned processes on peers. These cannot migrate and have no row in the cluster store."""
+"""Looks up pinned processes on peers. The cluster store has only their names."""
 
 from __future__ import annotations
 
@@ -39,6 +39,11 @@ class PeerProcesses:
 
     async def find(self, name: str) -> api.Process | None:
         """Finds the process with this name that has the highest `rank` among the peers."""
+        row, ring = self._member.jobs.get(name), self._member.reconciler.membership.ring
+        owner = ring.holder_of(row.superseded_on) if row and ring.is_upgraded else ""
+        is_peer = owner != self._member.name and ring.is_up(owner)
+        if is_peer and (owned := await self._query(owner, name)) is not None:
+            return owned
         responses = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
         found = [process for process in responses if process is not None]
         return max(found, key=self.rank, default=None)
@@ -52,13 +57,15 @@ class PeerProcesses:
     async def has_live_process(self, name: str) -> bool:
         """Returns whether a live pinned process on a peer has this name.
 
-        Peers publish these names in their heartbeats. A peer is queried only if it has too many
-        names to publish.
+        Load the name's row first. Older peers publish these names in their heartbeats instead, and
+        are queried only if they have too many.
         """
         reconciler = self._member.reconciler
-        claim = reconciler.name_claims.get(name)
+        claim = reconciler.membership.claim_of(name)
         if claim is not None and claim.node != reconciler.name:
             return True
+        if reconciler.is_upgraded:
+            return await self._member.pinned.is_used_by_peer(reconciler.jobs.get(name))
         unlisted = [node for node in self.nodes if reconciler.nodes[node].bound is None]
         responses = await asyncio.gather(*(self._query(node, name) for node in unlisted))
         return any(found is not None and found.outcome is None for found in responses)

@@ -36,6 +36,7 @@ from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pi
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -55,8 +56,10 @@ if TYPE_CHECKING:
 
 PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
+QUEUE_TIMEOUT_S: Final = 3.0
+"""Once a job has been queued for this long, submissions return without waiting."""
 SPEC_BYTES_MAX: Final = 256 << 10
-"""Maximum job spec size. Every node caches specs, and each is stored with its job's result."""
+"""Maximum job spec size. Each is stored with its job's result."""
 
 
 class CarriedDirectory(msgspec.Struct, frozen=True):
@@ -232,22 +235,31 @@ class SubmissionRouter:
         if vm is not None:
             vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
+        has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
+        account, _, home = config.account.partition("@")  # This node may have taken it over.
+        stored = replace(spec, id="")
+        if home:
+            stored.process = (spec.process or {}) | {"account": account}
         row = JobRow(
             name=config.name,
             id=spec.id or secrets.token_hex(16),
-            home=self._member.name,
-            work=msgspec.json.encode(replace(spec, id="")).decode(),
-            account=config.account,
+            home=home or self._member.name,
+            work=msgspec.json.encode(stored).decode(),
+            account=account,
             funds=config.funds_uj,
             result_streams=result_streams,
             cores=config.cores,
+            memory_bytes=config.memory_max_bytes
+            if vm or "memory_max" in (spec.process or {})
+            else 0,
+            is_urgent=has_bid and not config.is_template,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,
             folder=carried.digest,
             sent=carried.digest,
             warnings=carried.warnings,
             folder_at=carried.path,
-            origin="" if directory is None else directory.node,
+            origin=carried.node if directory or (home and carried.path) else "",
             vm=vm,
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )
@@ -267,9 +279,7 @@ class SubmissionRouter:
         self._member.local_jobs.parsed[id_] = job.parsed
         try:
             row = await self._registration.register(row, is_named=is_named)
-            await self._member.wait_until(
-                lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S
-            )
+            await self._wait_for_start(row)
         finally:
             self._member.local_jobs.parsed.pop(id_, None)
         if row.restart != "never":
@@ -307,8 +317,9 @@ class SubmissionRouter:
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates
         for name in (stem,) if "name" in process else candidates(stem):
+            row = await self._member.find_job(name)
             if "name" not in process and (
-                name in self._member.jobs or await self._locator.local_process(name) is not None
+                row is not None or await self._locator.local_process(name) is not None
             ):
                 continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = "name" in process and pinned.is_live(name)
@@ -351,7 +362,7 @@ class SubmissionRouter:
 
     def _check_member_names(self, template: ProcessConfig) -> None:
         """Rejects a batch if an unfinished cluster job has a name that the batch would use."""
-        for row in self._member.jobs.values():
+        for row in self._member.reconciler.unsettled.values():
             if row.state != "ended" and is_member_name(row.name, template):
                 raise name_taken_error(row.name)
 
@@ -364,6 +375,20 @@ class SubmissionRouter:
     async def _is_live(self, name: str) -> bool:
         """Returns whether a live process on any node has this name."""
         return await self._member.pinned.holds(name) or await self._peers.has_live_process(name)
+
+    async def _wait_for_start(self, row: JobRow) -> None:
+        """Waits until a job runs, unless it stays queued because no node has room for it."""
+        member, assignment = self._member, self._member.reconciler.assignment
+
+        def is_taken() -> bool:
+            current = member.jobs.get(row.name, row)
+            return current.state != "waiting" or current.fence > 0
+
+        if assignment.is_queued(row):
+            waited_ms = member.now_ms() - next(iter(assignment.queued.values()), member.now_ms())
+            if not await member.wait_until(is_taken, timeout_s=QUEUE_TIMEOUT_S - waited_ms / 1_000):
+                return
+        await member.wait_until(lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S)
 
     def _is_placed(self, row: JobRow) -> bool:
         reconciler, current = self._member.reconciler, self._member.jobs.get(row.name)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.file_transfer import JobFiles
@@ -59,12 +60,16 @@ class MemberContext(Protocol):
 
     async def load_job(self, name: str) -> JobRow | None: ...
 
+    async def find_job(self, name: str) -> JobRow | None: ...
+
     def has_jobs_of(self, home: str) -> bool: ...
 
     def now_ms(self) -> int: ...
 
-    def wake(self) -> None: ...
+    async def write(self, action: WriteJob) -> int | None: ...
+
+    def wake(self, job: str = "") -> None: ...
 
     async def wait_until(
-        self, predicate: Callable[[], bool], *, timeout_s: float | None = None
+        self, predicate: Callable[[], bool], *, timeout_s: float | None = None, job: str = ""
     ) -> bool: ...

@@ -1,19 +1,27 @@
 """Reserves cluster-wide names for pinned processes, which run only on this node.
 
-The names are published in the node's row, so peers need no request to check one. If two nodes claim
-a name, the earlier write wins.
+A pinned process takes its name by compare-and-set on the job row of that name, as a cluster job
+does. Earlier releases read such names from heartbeats instead, where the earlier write wins.
 """
 
 from __future__ import annotations
 
+import asyncio
+import secrets
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.api.models import Change
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
@@ -21,18 +29,24 @@ if TYPE_CHECKING:
 PINNED_NAMES_MAX: Final = 64
 """Maximum number of process names in a heartbeat. Above this, peers query the node instead."""
 PUBLISH_TIMEOUT_S: Final = 3.0
+NAMES_PATH: Final = "/v1/cluster/names/"
 
 
 class PinnedProcesses:
     """Tracks processes that can run only on this node, and publishes their names to peers."""
 
-    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+    def __init__(
+        self, member: MemberContext, engine: EngineClient, on_change: Callable[[Change], None]
+    ) -> None:
+        self._forward_change = on_change
         self._member = member
         self._engine = engine
-        self._live_names: set[str] = set()
+        self.live_names: set[str] = set()
         """The names of all live processes on this node, including cluster jobs."""
         self._claimed: set[str] = set()
         """Names claimed by submissions in progress."""
+        self._superseded: dict[str, JobRow] = {}
+        """The rows that those names had before, until the process starts."""
 
     async def start(self) -> None:
         """Loads the engine's live processes and subscribes to changes."""
@@ -42,7 +56,7 @@ class PinnedProcesses:
             listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
         except MaxwellError:
             return  # The node is stopping.
-        self._live_names = {process.name for process in listing.processes}
+        self.live_names = {process.name for process in listing.processes}
         for change in buffered:  # Replaying a change already in the snapshot is harmless.
             self._on_change(change)
         self._engine.on_change = self._on_change
@@ -50,7 +64,47 @@ class PinnedProcesses:
 
     def is_live(self, name: str) -> bool:
         """Returns whether a live local process has this name."""
-        return name in self._live_names
+        return name in self.live_names
+
+    def is_used(self, name: str) -> bool:
+        """Returns whether a live local process or a submission in progress has this name."""
+        return name in self.live_names or name in self._claimed
+
+    async def is_used_by_peer(self, row: JobRow | None) -> bool:
+        """Returns whether the peer that took a row's name for a pinned process still uses it."""
+        ring = self._member.reconciler.membership.ring
+        node = ring.holder_of(row.superseded_on) if row else ""
+        if row is None or node == self._member.name or not ring.is_up(node):
+            return False
+        with suppress(MaxwellError):
+            path = NAMES_PATH + row.name
+            reply = await self._member.relay.request(node, "GET", path, timeout_s=PUBLISH_TIMEOUT_S)
+            return reply.body == b"true"
+        return True
+
+    async def _take_row(self, name: str) -> bool:
+        """Records in a name's row that this node uses it. Returns False if it is taken.
+
+        A pinned process also starts without NATS, so a name counts as free if that fails.
+        """
+        member = self._member
+        with suppress(MaxwellError, TimeoutError):
+            async with asyncio.timeout(2 * PUBLISH_TIMEOUT_S):
+                while member.reconciler.has_lease(member.now_ms()):
+                    row, revision = await member.load_job(name), member.reconciler.revision_of(name)
+                    if (row and row.state != "ended") or await self.is_used_by_peer(row):
+                        return False
+                    taken = replace(row or self._placeholder(name), superseded_on=member.name)
+                    if await member.write(WriteJob(taken, revision)):
+                        if row is not None and name in self._claimed:
+                            self._superseded[name] = row
+                        break
+                    await asyncio.sleep(0.05)
+        return True
+
+    def _placeholder(self, name: str) -> JobRow:
+        id_, home = secrets.token_hex(16), self._member.name
+        return JobRow(name=name, id=id_, home=home, work="", schema=QUEUE_SCHEMA, state="ended")
 
     async def holds(self, name: str) -> bool:
         """Returns whether a live process or a pending submission on this node uses `name`.
@@ -60,18 +114,15 @@ class PinnedProcesses:
         """
         reconciler = self._member.reconciler
 
-        def is_used() -> bool:
-            return name in self._live_names or name in self._claimed
-
         def is_current() -> bool:
-            claim = reconciler.name_claims.get(name)
-            return is_used() or claim is None or claim.node != reconciler.name
+            claim = reconciler.membership.claim_of(name)
+            return self.is_used(name) or claim is None or claim.node != reconciler.name
 
         if not is_current():
             reconciler.request_heartbeat()
             self._member.wake()
             await self._member.wait_until(is_current, timeout_s=PUBLISH_TIMEOUT_S)
-        return is_used()
+        return self.is_used(name)
 
     async def claim(self, name: str) -> bool:
         """Tries to reserve a process name across the cluster, and returns whether it succeeded.
@@ -81,6 +132,8 @@ class PinnedProcesses:
         self._claimed.add(name)
         self._publish()
         reconciler = self._member.reconciler
+        if reconciler.is_upgraded:
+            return await self._take_row(name)
 
         def is_published() -> bool:
             row = reconciler.nodes.get(reconciler.name)
@@ -89,7 +142,7 @@ class PinnedProcesses:
         # Without a lease, peers cannot see the claim.
         if reconciler.has_lease(self._member.now_ms()):
             await self._member.wait_until(is_published, timeout_s=PUBLISH_TIMEOUT_S)
-        other, job = reconciler.name_claims.get(name), reconciler.jobs.get(name)
+        other, job = reconciler.membership.claim_of(name), reconciler.jobs.get(name)
         return (other is None or other.node == reconciler.name) and (
             job is None or job.state == "ended"
         )
@@ -97,10 +150,20 @@ class PinnedProcesses:
     def release(self, name: str) -> None:
         """Drops a name claim once its submission has succeeded or failed."""
         self._claimed.discard(name)
+        member, before = self._member, self._superseded.pop(name, None)
+        if before is not None:  # No process was started, so the name keeps its earlier meaning.
+            member.reconciler.amend(name, before.id, partial(self._given_back, before))
+            member.wake()
         self._publish()
+
+    def _given_back(self, before: JobRow, row: JobRow) -> JobRow:
+        is_unused = row.superseded_on == self._member.name and not self.is_used(row.name)
+        return replace(row, superseded_on=before.superseded_on) if is_unused else row
 
     async def wait_superseded(self, names: list[str]) -> None:
         """Waits briefly until each name refers to the new pinned process, not to a finished job."""
+        if self._member.reconciler.is_upgraded:  # A fleet file claims no names in advance.
+            await asyncio.gather(*map(self._take_row, {*names} - self._claimed))
         await self._member.wait_until(
             lambda: not any(map(self._is_shadowed, names)), timeout_s=PUBLISH_TIMEOUT_S
         )
@@ -124,22 +187,25 @@ class PinnedProcesses:
             member.wake()
 
     def _on_change(self, change: Change) -> None:
+        self._forward_change(change)
         if change.change == "submitted":
+            self._superseded.pop(change.process.name, None)
             self._supersede_job(change.process.name)
         if change.change == "ended":
-            self._live_names.discard(change.process.name)
+            self.live_names.discard(change.process.name)
         else:
-            self._live_names.add(change.process.name)
+            self.live_names.add(change.process.name)
         self._publish()
 
     def _publish(self) -> None:
-        """Publishes added names immediately, and removals with the next heartbeat."""
+        """Puts the names in the next heartbeat, which is sent at once if older nodes need it."""
         reconciler = self._member.reconciler
-        names = (self._live_names - reconciler.attempts.keys()) | self._claimed
+        names = (self.live_names - reconciler.attempts.keys()) | self._claimed
         pinned = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
         published = reconciler.metrics.bound
         if pinned != published:
             reconciler.metrics = replace(reconciler.metrics, bound=pinned)
-            if published is not None and (pinned is None or not {*pinned} <= {*published}):
+            has_grown = published is not None and (pinned is None or not {*pinned} <= {*published})
+            if has_grown and not reconciler.is_upgraded:
                 reconciler.request_heartbeat()
                 self._member.wake()

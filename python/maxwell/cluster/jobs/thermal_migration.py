@@ -171,7 +171,8 @@ class ThermalMigration:
             self._job_power_mw.pop(self._hosted[number], None)
             controller.drop(number)
         self._hosted = hosted
-        addresses = [node.heat_at for node in reconciler.nodes.values() if node.heat_at]
+        peers = (reconciler.nodes[name] for name in reconciler.membership.ring.watched)
+        addresses = [node.heat_at for node in peers if node.heat_at]
         controller.meet(
             *(_address(text) for text in addresses if text != reconciler.metrics.heat_at)
         )

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import secrets
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, cast
 
 import msgspec
 from nats.errors import Error as NatsError
-from nats.js.api import DeliverPolicy, DiscardPolicy, StreamConfig
+from nats.js.api import ConsumerConfig, DiscardPolicy, StreamConfig
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
 from maxwell.cluster.core import row_versions
@@ -21,9 +22,9 @@ from maxwell.cluster.transport.nats_client import ReconnectingClient
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
-    from maxwell.cluster.core.actions import WriteJob, WriteNode
+    from maxwell.cluster.core.actions import Announce, WriteJob, WriteNode
 
 BUCKET: Final = "maxwell"
 STREAM: Final = f"KV_{BUCKET}"
@@ -41,9 +42,11 @@ Failover takes three 2 s ping intervals plus this timeout. That fits within the 
 remain on the node's lease.
 """
 REPLICAS: Final = 3
-DELETE_MARKER_TTL_S: Final = 3_600
-"""The server removes a deleted job's marker after this long."""
-_CONSUMER_TTL_S: Final = 300.0
+DELETE_MARKER_TTL_S: Final = 300
+"""The server removes a deleted job's marker after this long. Every scan reads the markers."""
+ALL_KEYS: Final = ("member.*", "node.*", "job.*")
+"""Announcements, node rows and job rows."""
+_CONSUMER_TTL_S: Final = 30.0
 """The server deletes a consumer that is inactive for this long."""
 STALL_CHECK_S: Final = 4.0
 """Interval between checks that the subscription to store updates has not stalled."""
@@ -53,7 +56,10 @@ _FULL: Final = (10002, 10023, 10028, 10047, 10077)
 """Error codes for exhausted server or account storage."""
 _NO_REPLICAS: Final = (10074, 10005)
 """Error codes for a standalone server, and for too few servers being available now."""
+_JOB_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 _TOO_LARGE: Final = 10054
+_OPTIONAL_SUBJECTS: Final = ("stream.update", "stream.msg.get", "maxwell_queue", "maxwell.queue.")
+"""A node can take part without the permission to use these."""
 
 
 class Message(Protocol):
@@ -98,6 +104,10 @@ class Client(Protocol):
         """Sends a request and waits for the reply."""
         ...
 
+    async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
+        """Sends a message without waiting for it to arrive."""
+        ...
+
     async def subscribe(
         self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
     ) -> Subscription:
@@ -118,15 +128,18 @@ def key_of(kind: str, name: str) -> str:
 
 
 class ClusterStore:
-    """Writes and watches node and job rows in JetStream.
+    """Writes, reads and watches node and job rows in JetStream.
 
     Args:
         client: a connected NATS client.
         on_node: called with each node row and its revision.
         on_job: called with each job's name, row (None if deleted) and revision.
         on_rollback: called when JetStream has lost acknowledged writes.
-        on_synced: called when the initial sync completes.
+        on_synced: called after the initial sync, and whenever the watch restarts.
         on_expired: called with a job's name and last known revision once its key no longer exists.
+        on_announcement: called like `on_node`, with each announced row.
+        on_found: called like `on_job`, with each row that a scan finds.
+        watched_keys: returns the patterns of the keys to watch; see `update_watch`.
 
     Attributes:
         last_revision: the latest revision received; rows arrive in revision order.
@@ -142,7 +155,17 @@ class ClusterStore:
         on_synced: Callable[[], None] = lambda: None,
         *,
         on_expired: Callable[[str, int], None] = lambda _name, _revision: None,
+        on_announcement: Callable[[NodeRow, int], None] | None = None,
+        on_found: Callable[[str, JobRow | None, int], None] | None = None,
+        watched_keys: Callable[[], Sequence[str]] = lambda: ALL_KEYS,
     ) -> None:
+        self._on_announcement, self._on_found = on_announcement or on_node, on_found or on_job
+        self._watched_keys = watched_keys
+        self._watching: Sequence[str] = ()
+        self._restart_watch = asyncio.Event()
+        self._needs_load = True
+        self._has_lost_writes = False
+        self._reads_leader = False
         self._on_expired = on_expired
         self._allows_ttl = False
         self._client = client
@@ -156,18 +179,8 @@ class ClusterStore:
         self._is_closed = False
 
     async def open(self) -> None:
-        """Creates the stream if missing, with three replicas if enough servers exist."""
-        try:
-            await self._js.stream_info(STREAM)
-        except NotFoundError:
-            for replicas in (REPLICAS, 1):
-                try:
-                    await self._js.add_stream(_stream(replicas))
-                except APIError as error:
-                    if replicas == 1 or error.err_code not in _NO_REPLICAS:
-                        raise
-                else:
-                    return
+        """Creates the stream if it is missing."""
+        await create_stream(self._js, _stream())
 
     async def upgrade_stream(self) -> list[str]:
         """Enables message TTLs and replication if missing; returns a warning for each failure."""
@@ -181,6 +194,12 @@ class ClusterStore:
                 "deleted jobs accumulate in NATS; with NATS 2.11 or later, run "
                 f"`nats stream edit {STREAM} --allow-msg-ttl`"
             )
+        if info.config.num_replicas > 1 and not self._reads_leader:
+            # A replica can lag behind. Earlier releases did not ask for this permission.
+            with suppress(TimeoutError, NatsError):
+                with suppress(NotFoundError):
+                    await self._js.get_last_msg(STREAM, f"{SUBJECTS}{KEY}")
+                self._reads_leader = True
         is_clustered = info.cluster is not None and bool(info.cluster.name)
         if (
             is_clustered
@@ -245,7 +264,15 @@ class ClusterStore:
                 ) from error
             if error.err_code not in _WRONG_REVISION:
                 raise
-            if kind == "job" and str(error.description).endswith("sequence: 0"):
+            stored = str(error.description).rpartition("sequence: ")[2]
+            if (
+                kind == "node"
+                and stored.isdigit()
+                and int(stored) < action.last <= self.last_revision
+            ):
+                self._has_lost_writes = True  # A node's row is never deleted.
+                self._restart_watch.set()
+            if kind == "job" and stored == "0":
                 with suppress(TimeoutError, NatsError):
                     # A rollback also removes keys, but those rows must be restored.
                     seen = self.last_revision
@@ -261,13 +288,83 @@ class ClusterStore:
                 ) from error
             return None  # The outcome is unknown until the watch delivers the row.
 
-    async def delete_job(self, name: str, last: int, *, expires: bool) -> None:
-        """Deletes a job if its revision is still `last`. `expires` gives the tombstone a TTL."""
+    async def announce(self, action: Announce) -> None:
+        """Publishes a node's row and its revision under a key that every node watches."""
+        data = row_versions.encode_with_revision(action.row, action.revision)
+        if self._client.is_connected:
+            with suppress(TimeoutError, NatsError):  # The reconciler repeats it.
+                await self._js.publish(f"{SUBJECTS}{key_of('member', action.row.name)}", data)
+
+    async def delete_job(self, name: str, last: int, *, expires: bool) -> int | None:
+        """Deletes a job if its revision is still `last`, and returns the marker's revision.
+
+        `expires` gives the marker a TTL.
+        """
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
         if expires and self._allows_ttl:
             headers["Nats-TTL"] = str(DELETE_MARKER_TTL_S)
-        with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
-            await self._js.publish(f"{SUBJECTS}{key_of('job', name)}", b"", headers=headers)
+        with suppress(NatsError, TimeoutError):  # The next cleanup retries.
+            subject = f"{SUBJECTS}{key_of('job', name)}"
+            return (await self._js.publish(subject, b"", headers=headers)).seq
+        return None
+
+    async def read_job(self, name: str) -> tuple[JobRow | None, int] | None:
+        """Returns a job's row and revision, which is 0 without a key; None if the read fails."""
+        if not _JOB_NAME.fullmatch(name):
+            return None, 0  # Other text could be a wildcard, or break the NATS protocol.
+        if not self._client.is_connected:
+            return None
+        try:
+            subject = f"{SUBJECTS}{key_of('job', name)}"
+            stored = await self._js.get_last_msg(STREAM, subject, direct=not self._reads_leader)
+            return row_versions.decode_job(stored.data) if stored.data else None, stored.seq
+        except NotFoundError:
+            return None, 0
+        except (TimeoutError, NatsError, msgspec.DecodeError, row_versions.UnsupportedSchemaError):
+            return None
+
+    async def scan(self, kind: Literal["node", "job"]) -> None:
+        """Reads all rows of one kind. Raises `TimeoutError` or `NatsError` if it cannot."""
+        done, received = asyncio.Event(), 0
+
+        async def on_message(message: Any) -> None:  # noqa: ANN401 - untyped NATS message
+            nonlocal received
+            self._apply_update(message, self._on_found)
+            received = message.metadata.sequence.consumer
+            if not message.metadata.num_pending:
+                done.set()
+
+        async with self._subscription([f"{kind}.*"], on_message) as subscription:
+            while not done.is_set():  # The last pending row may expire, or there may be none.
+                info = await subscription.consumer_info()
+                if not info.num_pending and received >= info.delivered.consumer_seq:
+                    return
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(done.wait(), 1)
+
+    @asynccontextmanager
+    async def _subscription(
+        self, keys: Sequence[str], on_message: Callable[[Any], Awaitable[None]]
+    ) -> AsyncGenerator[Any]:
+        """Delivers the current values of some keys, and then their changes."""
+        subjects = [SUBJECTS + key for key in keys]
+        subscription = await self._js.subscribe(
+            subjects[0],
+            stream=STREAM,
+            cb=on_message,
+            config=ConsumerConfig(filter_subjects=subjects if len(keys) > 1 else None),
+            ordered_consumer=True,
+            inactive_threshold=_CONSUMER_TTL_S,
+        )
+        try:
+            yield subscription
+        finally:
+            await subscription.unsubscribe()
+
+    def update_watch(self) -> None:
+        """Restarts the watch if the keys to watch have changed."""
+        if self._watching != self._watched_keys():
+            self._restart_watch.set()
 
     def close(self) -> None:
         """Tells `listen` to exit, because the NATS client can swallow a cancellation."""
@@ -279,47 +376,33 @@ class ClusterStore:
             try:
                 await self.open()
                 await self._check_revision()
-                subscription = await self._js.subscribe(
-                    f"{SUBJECTS}>",
-                    stream=STREAM,
-                    cb=self._on_message,
-                    ordered_consumer=True,
-                    deliver_policy=DeliverPolicy.LAST_PER_SUBJECT,
-                    inactive_threshold=_CONSUMER_TTL_S,
-                )
-                try:
-                    info = await subscription.consumer_info()
-                    if not (info.num_pending or info.delivered.consumer_seq):
-                        self._mark_synced()  # The stream is empty.
+                if self._needs_load:
+                    await self.scan("node")
+                    await self.scan("job")
+                    self._needs_load, self.is_synced = False, True
+                self._on_synced()
+                self._restart_watch.clear()
+                self._watching = self._watched_keys()
+                async with self._subscription(self._watching, self._on_message):
                     await self._monitor_watch()
-                finally:
-                    await subscription.unsubscribe()
             except (TimeoutError, NatsError):
                 await asyncio.sleep(1)
 
     async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
-        """Handles a node or job update received from JetStream."""
+        """Handles an update that the watch has received."""
         self._message_count += 1
-        meta = message.metadata
-        self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
-        if not message.data and "Nats-TTL" in (message.headers or ()):
-            name = message.subject.rpartition(".")[2].replace("=", ".")
-            asyncio.get_running_loop().call_later(
-                2 * DELETE_MARKER_TTL_S, self._on_expired, name, meta.sequence.stream
-            )
-        if not (self.is_synced or meta.num_pending):
-            self._mark_synced()
-
-    def _mark_synced(self) -> None:
-        self.is_synced = True
-        self._on_synced()
+        self.last_revision = max(self.last_revision, message.metadata.sequence.stream)
+        self._apply_update(message, self._on_job)
 
     async def _monitor_watch(self) -> None:
-        """Returns once the subscription to row updates has stalled or the store is closed."""
+        """Returns once the subscription to row updates has stalled, is outdated or is closed."""
         is_behind = False
         while not self._is_closed:
             messages = self._message_count
-            await asyncio.sleep(STALL_CHECK_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(STALL_CHECK_S):
+                    await self._restart_watch.wait()
+                return
             if self._message_count > messages:
                 is_behind = False
                 continue
@@ -331,30 +414,53 @@ class ClusterStore:
 
     async def _check_revision(self) -> int:
         """Returns the stream's latest revision, or forces a resync if it has rolled back."""
+        seen = self.last_revision
         last: int = (await self._js.stream_info(STREAM)).state.last_seq
-        if last < self.last_revision:
-            self.last_revision = 0
+        if last < seen or self._has_lost_writes:
+            self.last_revision, self._has_lost_writes, self._needs_load = 0, False, True
             self._on_rollback()
             for key, value in list(self._immutable.items()):
                 await self.get_or_create(key, value)
             raise NatsError  # Makes `listen` reload all rows.
         return last
 
-    def _apply_update(self, key: str, value: bytes | None, revision: int) -> None:
-        self.last_revision = max(self.last_revision, revision)
+    def _apply_update(
+        self,
+        message: Any,  # noqa: ANN401 - untyped NATS message
+        on_job: Callable[[str, JobRow | None, int], None],
+    ) -> None:
+        key, value = message.subject[len(SUBJECTS) :], message.data
         kind, _, name = key.partition(".")
+        revision: int = message.metadata.sequence.stream
         try:
             if kind == "node" and value:
                 self._on_node(row_versions.decode_node(value), revision)
+            elif kind == "member" and value:
+                announced, data = row_versions.split_revision(value)
+                if announced < revision:  # A higher one was assigned before a rollback.
+                    self._on_announcement(row_versions.decode_node(data), announced)
             elif kind == "job":
                 row = row_versions.decode_job(value) if value else None
-                self._on_job(name.replace("=", "."), row, revision)
+                on_job(name.replace("=", "."), row, revision)
         except (msgspec.DecodeError, row_versions.UnsupportedSchemaError) as error:
             # The revision is not passed on, so no compare-and-set can overwrite the row.
             _log.warning("ignoring invalid cluster record %s: %s", key, error)
 
 
-def _stream(replicas: int) -> StreamConfig:
+async def create_stream(js: Any, config: StreamConfig) -> StreamConfig:  # noqa: ANN401 - untyped context
+    """Creates a stream if it is missing, with three replicas if enough servers exist."""
+    try:
+        return (await js.stream_info(config.name)).config
+    except NotFoundError:
+        try:
+            return (await js.add_stream(config, num_replicas=REPLICAS)).config
+        except APIError as error:
+            if error.err_code not in _NO_REPLICAS:
+                raise
+            return (await js.add_stream(config, num_replicas=1)).config
+
+
+def _stream() -> StreamConfig:
     return StreamConfig(
         name=STREAM,
         subjects=[f"{SUBJECTS}>"],
@@ -364,7 +470,6 @@ def _stream(replicas: int) -> StreamConfig:
         allow_direct=True,
         allow_msg_ttl=True,
         deny_delete=True,
-        num_replicas=replicas,
         max_msg_size=ROW_BYTES_MAX,
     )
 
@@ -395,7 +500,7 @@ async def connect(
         """Records the latest connection error and reports permission violations."""
         last[:] = [error]
         if "permissions violation" in str(error).lower():
-            if "stream.update" not in str(error).lower():  # This permission is optional.
+            if not any(subject in str(error).lower() for subject in _OPTIONAL_SUBJECTS):
                 on_denied(str(error).removeprefix("nats: "))
         elif (
             client.options["allow_reconnect"]

@@ -15,10 +15,11 @@ from nats.errors import Error as NatsError
 
 from maxwell.api.node_address import Address
 from maxwell.client import requests
+from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, MutableMapping
+    from collections.abc import AsyncIterator, Callable, MutableMapping
     from typing import Any
 
     from starlette.types import ASGIApp
@@ -34,6 +35,8 @@ STREAM_AFTER_S: Final = 0.1
 """A response that takes longer than this is streamed."""
 ACK_TIMEOUT_S: Final = 60.0
 """Timeout for a reader to acknowledge a chunk."""
+_NOTIFICATION: Final = b"\xc1"
+"""The first byte of a notification, which MessagePack never uses."""
 
 
 class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -78,10 +81,21 @@ class Relay:
         """Whether this node is connected to a NATS server."""
         return self._client.is_connected
 
-    async def serve(self, node: str, app: ASGIApp) -> Subscription:
+    async def notify(self, node: str, data: bytes) -> None:
+        """Sends a notification to a peer, which may not receive it."""
+        if self._client.is_connected:
+            with suppress(NatsError):
+                await self._client.publish(subject_of(node), _NOTIFICATION + data)
+
+    async def serve(
+        self, node: str, app: ASGIApp, on_notification: Callable[[bytes], None] = lambda _: None
+    ) -> Subscription:
         """Serves peer requests with an ASGI application until unsubscribed."""
 
         async def take(message: Message) -> None:
+            if message.data.startswith(_NOTIFICATION):
+                on_notification(message.data[len(_NOTIFICATION) :])
+                return
             task = asyncio.create_task(_Responder(self._client, app, message).respond())
             self._response_tasks.add(task)
             task.add_done_callback(self._response_tasks.discard)
@@ -165,6 +179,7 @@ class Relay:
 
 
 def _unresponsive_error(node: str) -> NodeError:
+    record_unresponsive(node)
     return NodeError(
         f"node {node} is not responding",
         code="MX2031",

@@ -1,0 +1,109 @@
+"""Tracks the cores and memory that this node has free for more jobs.
+
+A job occupies its cores from the moment the node claims it, except while it sleeps. Agents mostly
+wait for model calls, so a node can hold many more of them than it has cores.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.cluster.core.job_cache import JobCache
+    from maxwell.cluster.core.leases import LeaseManager
+    from maxwell.cluster.core.state_schema import JobRow
+
+JOBS_MAX: Final = 1_000
+"""Maximum concurrent jobs per node."""
+FREE_BYTES_MIN: Final = 64 << 20
+"""The memory that must be free for a job that states no limit."""
+
+
+class ProcessLoad(NamedTuple):
+    """The measured use of one local process."""
+
+    pid: int
+    is_idle: bool
+    memory_bytes: int
+
+
+class Free(NamedTuple):
+    """The unused part of a node."""
+
+    cores: int
+    unshared_cores: int
+    """The cores that would be free even if every sleeping job woke up."""
+    memory_bytes: int
+
+
+class Capacity:
+    """Combines this node's claimed jobs with the latest measurement of its processes.
+
+    Attributes:
+        claimed: the jobs that this node is claiming, and that have no attempt yet.
+    """
+
+    def __init__(self, cache: JobCache, leases: LeaseManager) -> None:
+        self._cache, self._leases = cache, leases
+        self.claimed: Final[dict[str, JobRow]] = {}
+        self._loads: dict[str, ProcessLoad] = {}
+        self._exited: dict[str, int] = {}
+        self._available_bytes: int | None = None
+
+    def on_sample(self, loads: Mapping[str, ProcessLoad], available_bytes: int) -> None:
+        """Records the use of every live process, pinned or not, and the machine's free memory."""
+        self._loads, self._available_bytes = dict(loads), available_bytes
+        self._exited = {n: pid for n, pid in self._exited.items() if n in self._cache.attempts}
+
+    def on_process_exit(self, name: str, pid: int) -> None:
+        """Frees a process's cores and memory while its results and bill are still being sent."""
+        self._loads.pop(name, None)
+        if name in self._cache.attempts:
+            self._exited[name] = pid
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the node has `JOBS_MAX` jobs."""
+        return len(self._cache.attempts) + len(self.claimed) >= JOBS_MAX
+
+    @property
+    def cores(self) -> int:
+        """The node's cores."""
+        return max(1, self._leases.metrics.cells)
+
+    def free(self) -> Free:
+        """Returns what the node's jobs and pinned processes leave unused."""
+        busy = jobs = used_bytes = promised_bytes = 0
+        for name, load in self._loads.items():
+            used_bytes += load.memory_bytes
+            busy += not (load.is_idle or name in self._cache.attempts)
+        unshared = self.cores - busy
+        for row, load in self._jobs():
+            jobs += row.cores or self.cores
+            busy += 0 if load and load.is_idle else row.cores or self.cores
+            promised_bytes += max(0, row.memory_bytes - (load.memory_bytes if load else 0))
+        free_bytes = self._leases.metrics.memory_bytes - used_bytes
+        if self._available_bytes is not None:
+            free_bytes = min(free_bytes, self._available_bytes)
+        return Free(self.cores - busy, unshared - jobs, free_bytes - promised_bytes)
+
+    def fits(self, cores: int, memory_bytes: int, free: Free) -> bool:
+        """Returns whether a job's needs are free.
+
+        A limit is only an upper bound, so a node without jobs also takes one whose limit is higher
+        than its free memory.
+        """
+        if cores and free.cores < cores:
+            return False
+        needed_bytes = max(FREE_BYTES_MIN, memory_bytes if any(self._jobs()) else 0)
+        return not self._leases.metrics.memory_bytes or free.memory_bytes >= needed_bytes
+
+    def _jobs(self) -> Iterator[tuple[JobRow, ProcessLoad | None]]:
+        for row in self.claimed.values():
+            yield row, None
+        for name, attempt in self._cache.attempts.items():
+            row, load = self._cache.rows.get(name), self._loads.get(name)
+            if row is not None and attempt.is_active and self._exited.get(name) != attempt.pid:
+                yield row, load if load and load.pid == attempt.pid else None

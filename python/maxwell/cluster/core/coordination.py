@@ -1,0 +1,123 @@
+"""Offers the jobs that skip the queue to nodes, and reassigns the jobs of failed nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core import vm_rows
+from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error
+from maxwell.cluster.core.placement import rank_coordinators
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.cluster.core.actions import Action
+    from maxwell.cluster.core.assignment import JobAssignment
+    from maxwell.cluster.core.job_cache import JobCache
+    from maxwell.cluster.core.leases import LeaseManager
+    from maxwell.cluster.core.membership import Membership
+    from maxwell.cluster.core.state_schema import JobRow
+
+COORDINATOR_DELAY_MS: Final = 2_000
+"""Delay before the next node in line assigns a job that the previous node has not assigned."""
+OFFER_TIMEOUT_MS: Final = 3_000
+"""Time for a node to accept a job before it is offered to another."""
+REOFFER_DELAY_MS: Final = 5_000
+"""Delay before retrying a job that every node rejected."""
+
+
+class Coordination:
+    """Finds a node for each job that has none.
+
+    Args:
+        has_checkpoint: returns whether this node has an unused copy of a VM checkpoint.
+    """
+
+    def __init__(
+        self,
+        members: Membership,
+        cache: JobCache,
+        leases: LeaseManager,
+        assignment: JobAssignment,
+        has_checkpoint: Callable[[str], bool],
+    ) -> None:
+        self._members, self._cache, self._leases = members, cache, leases
+        self._assignment = assignment
+        self._has_checkpoint = has_checkpoint
+
+    def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
+        """Claims a waiting job for this node, or offers the job to a peer."""
+        assignment, stored = self._assignment, row
+        is_offered, delay_ms = row.node == self._members.name, self._delay_ms(row)
+        if delay_ms is None and not is_offered:
+            return
+        if row.vm_checkpoint is not None:
+            row = self._check_checkpoint(row)
+            if row.state == "ended":
+                actions.append(self._cache.write(row))
+                return
+        if is_offered and assignment.can_claim(row):
+            actions.append(assignment.claim(row))
+            return
+        offered = self._members.nodes.get(row.node)
+        is_open = offered is not None and assignment.is_eligible(row, offered)
+        wait_ms = (delay_ms or 0) + (OFFER_TIMEOUT_MS if is_open else 0)
+        if row.node == "" and row.refused:
+            wait_ms += REOFFER_DELAY_MS
+        elif row.node == "" and row == stored and not assignment.choose_node(row):
+            return
+        if now_ms - self._cache.seen[row.name].at_ms < wait_ms:
+            return
+        refused = () if row.node == "" else row.refused
+        if is_open:
+            refused = (*refused, row.node)
+        actions.append(assignment.offer(replace(row, refused=refused)))
+
+    def _check_checkpoint(self, row: JobRow) -> JobRow:
+        """Returns a suspended VM's row, with its restart policy applied if no node can resume it.
+
+        The VM waits for a node that is down if it may not restart, or has nowhere to restart.
+        """
+        assert row.vm_checkpoint is not None
+        if not self._has_checkpoint(row.vm_checkpoint.id):
+            row = vm_rows.without_holder(row, self._members.name)
+        assert row.vm_checkpoint is not None
+        holders = [self._members.nodes.get(name) for name in row.vm_checkpoint.holders]
+        if any(node is not None and node.is_up for node in holders):
+            return row
+        may_return = any(node is None or not node.is_removed for node in holders)
+        if row.restart == "never":
+            ending = encode_error(checkpoint_lost_error(row.name))
+            return row if may_return else replace(row, state="ended", ending=ending, refused=())
+        restarted = vm_rows.restarted(
+            replace(row, refused=()), "no available node could resume its checkpoint"
+        )
+        return row if may_return and not self._assignment.choose_node(restarted) else restarted
+
+    def take_over(self, row: JobRow, actions: list[Action]) -> None:
+        """Reassigns a restartable job whose node has failed or left."""
+        node = self._members.nodes.get(row.node)
+        if row.restart == "never" or (node is not None and node.is_up):
+            return
+        if node is not None and node.epoch < row.epoch:
+            return
+        delay_ms = self._delay_ms(row)
+        if delay_ms is not None and self._leases.silent_ms(row.node) >= delay_ms:
+            # The failed node may have resumed a VM's checkpoint, so no other node may.
+            row = vm_rows.restarted(row, f"node {row.node} went down")
+            row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")
+            actions.append(
+                self._assignment.offer(replace(row, reason=f"node {row.node} is unreachable"))
+            )
+
+    def _delay_ms(self, row: JobRow) -> int | None:
+        """Returns how long this node leaves a job to its peers; None if it always does."""
+        name, nodes, ring = self._members.name, self._members.nodes, self._members.ring
+        if ring.is_upgraded:
+            return 0 if ring.coordinator_of(row.home) == name else None
+        order = rank_coordinators(
+            row.name, [n for n in ring.up if nodes[n].schema_max >= row.schema]
+        )
+        return COORDINATOR_DELAY_MS * (order.index(name) if name in order else len(order))

@@ -1,0 +1,167 @@
+"""A node's copy of the job rows that it needs, and its pending writes to them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.cluster.core.actions import WriteJob
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.cluster.core.actions import Action, Amendment
+    from maxwell.cluster.core.attempts import LocalAttempt
+    from maxwell.cluster.core.state_schema import JobRow
+
+RETRY_MS: Final = 500
+"""Delay before a failed write is repeated on the same revision."""
+WITHDRAWN_MAX: Final = 1_000
+"""Maximum number of failed submissions' job IDs to retain. The oldest is evicted first."""
+
+
+class ObservedRevision(NamedTuple):
+    """The last observed revision of a record in the cluster store, and when it was received."""
+
+    revision: int
+    at_ms: int
+
+
+_ORDER: Final = ("waiting", "reserved", "running", "ended")
+
+
+def is_newer(row: JobRow, other: JobRow | None) -> bool:
+    """Returns whether the first job row is newer than the second."""
+    if other is None or row.id != other.id:
+        return other is None or row.made_at > other.made_at
+    return (row.fence, _ORDER.index(row.state)) > (other.fence, _ORDER.index(other.state))
+
+
+class JobCache:
+    """Caches job rows, and tracks which jobs need reconciliation.
+
+    Attributes:
+        rows: job rows, by name.
+        unsettled: those that still need work. No periodic task visits the others.
+        seen: the latest revision of each cached or deleted row.
+        attempts: local attempts, by job name.
+        withdrawn: IDs of jobs whose submission failed, but which a delayed write may still create.
+        to_restore: rows from before a JetStream rollback.
+        writing: the jobs with a write in flight.
+        dirty: the jobs to reconcile in the next pass.
+    """
+
+    def __init__(self) -> None:
+        self.rows: Final[dict[str, JobRow]] = {}
+        self.unsettled: Final[dict[str, JobRow]] = {}
+        self.seen: Final[dict[str, ObservedRevision]] = {}
+        self.attempts: Final[dict[str, LocalAttempt]] = {}
+        self.withdrawn: Final[dict[str, None]] = {}
+        self.to_restore: Final[dict[str, JobRow]] = {}
+        self.writing: Final[set[str]] = set()
+        self.dirty: set[str] = set()
+        self._failed_writes: dict[str, ObservedRevision] = {}
+        self._amendments: dict[str, list[Amendment]] = {}
+
+    def update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> bool:
+        """Stores a job's row, or None if it was deleted. Returns whether the revision is new."""
+        if name in self.seen and self.seen[name].revision >= revision:
+            return False
+        self.seen[name] = ObservedRevision(revision, now_ms)
+        # A job with a write in flight is reconciled when that write completes.
+        if name not in self.writing and (self.is_in_use(name) or (row and row.state != "ended")):
+            self.dirty.add(name)
+        if name in self.to_restore:
+            if is_newer(self.to_restore[name], row):
+                return True  # The newer cached row will be rewritten.
+            del self.to_restore[name]
+        if row is None:
+            self.rows.pop(name, None)
+        else:
+            self.rows[name] = row
+        if row is None or row.is_settled:
+            self.unsettled.pop(name, None)
+        else:
+            self.unsettled[name] = row
+        return True
+
+    def forget(self, name: str, revision: int) -> None:
+        """Drops a job from the cache, unless its key has changed since `revision`."""
+        if name in self.seen and self.seen[name].revision == revision:
+            del self.seen[name]
+            self.rows.pop(name, None)
+            self.unsettled.pop(name, None)
+            self.dirty.add(name)
+
+    def is_in_use(self, name: str) -> bool:
+        """Returns whether this node has an attempt of a job, or a change to write to its row."""
+        uses = (self.attempts, self._amendments, self.writing, self.to_restore)
+        return any(name in names for names in uses)
+
+    def revision_of(self, name: str) -> int:
+        """Returns the store revision at which a job was last seen to change, or 0."""
+        return self.seen[name].revision if name in self.seen else 0
+
+    def on_rollback(self) -> None:
+        """Prepares to write back the rows that are newer than the store's."""
+        self.to_restore.update(self.rows)
+        self.seen.clear()
+        self.writing.clear()
+        self.dirty.update(self.rows)
+
+    def take_dirty(self, now_ms: int) -> Iterator[str]:
+        """Yields the jobs that need reconciliation and can be written now."""
+        dirty, self.dirty = self.dirty, set()
+        for name in sorted(dirty):
+            if (failed := self._failed_writes.get(name)) is not None:
+                is_same = failed.revision == self.revision_of(name)
+                if is_same and 0 <= now_ms - failed.at_ms < RETRY_MS:
+                    self.dirty.add(name)
+                    continue
+                del self._failed_writes[name]
+            if name not in self.writing:
+                yield name
+
+    # Writes.
+
+    def write(self, row: JobRow) -> WriteJob:
+        """Returns the action that stores a row together with its queued updates."""
+        self.writing.add(row.name)
+        return WriteJob(self._amended(row), self.revision_of(row.name))
+
+    def on_write_result(self, action: WriteJob, revision: int | None, now_ms: int) -> None:
+        """Lets a job be reconciled again after a write."""
+        self.writing.discard(action.row.name)
+        self.dirty.add(action.row.name)
+        if revision is None:
+            self._failed_writes[action.row.name] = ObservedRevision(action.last, now_ms)
+
+    def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
+        """Queues an update to a job's stored state; it is reapplied after write conflicts."""
+        self._amendments.setdefault(name, []).append(
+            lambda row: change(row) if row.id == id else row
+        )
+        self.dirty.add(name)
+
+    def withdraw(self, id: str) -> None:  # noqa: A002
+        """Records the job ID of a failed submission.
+
+        If a delayed write still creates the job, the reconciler cancels the job.
+        """
+        self.withdrawn[id] = None
+        if len(self.withdrawn) > WITHDRAWN_MAX:
+            del self.withdrawn[next(iter(self.withdrawn))]
+
+    def flush_amendments(self, name: str, actions: list[Action]) -> None:
+        """Writes a job's queued updates to the store, or drops them if they change nothing."""
+        if name not in self._amendments or name in self.writing:
+            return
+        row = self.rows.get(name)
+        if row is None or self._amended(row) == row:
+            del self._amendments[name]
+        else:
+            actions.append(self.write(row))
+
+    def _amended(self, row: JobRow) -> JobRow:
+        for change in self._amendments.get(row.name, ()):
+            row = change(row)
+        return row

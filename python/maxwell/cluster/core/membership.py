@@ -1,0 +1,150 @@
+"""A node's view of the cluster's members, and of its place among them.
+
+The nodes that are up form a ring in name order. A node receives the heartbeats of the next few
+nodes, its group. From all others it receives only announcements, which report a change of state.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
+
+GROUP_SIZE: Final = 8
+"""The number of peers that a node watches. As many consecutive failures are detected at once."""
+
+
+class NameClaim(NamedTuple):
+    """Records which node has reserved a name for a pinned process (one that cannot migrate)."""
+
+    node: str
+    revision: int
+    """The store revision at which the node first published the name."""
+
+
+def announced_part(row: NodeRow) -> NodeRow:
+    """Returns a node's row without the fields that only its watchers need."""
+    return replace(
+        row, beat=0, price_ppm=0, headroom_mw=0, power_mw=0, jobs=0, temperature_c=None, bound=()
+    )
+
+
+class Ring:
+    """The roles that follow from the members' announced states, as node `name` sees them.
+
+    Attributes:
+        is_upgraded: whether every member supports `QUEUE_SCHEMA`. Until then, every node watches
+            all nodes and all jobs.
+        up: the nodes that are up, in name order.
+        group: the next `GROUP_SIZE` of them after this node.
+        watched: the peers whose heartbeats this node receives.
+        homes: the home nodes whose jobs this node coordinates.
+    """
+
+    def __init__(self, name: str, nodes: Mapping[str, NodeRow]) -> None:
+        rows = [row for row in nodes.values() if row.is_up]
+        self.is_upgraded: Final = all(
+            row.is_removed or row.schema_max >= QUEUE_SCHEMA for row in nodes.values()
+        )
+        self.up: Final = sorted(row.name for row in rows)
+        self._up = frozenset(self.up)
+        self._holders = {home: row.name for row in rows for home in row.adopted}
+        self.group: Final = self._after(name, GROUP_SIZE)
+        self.watched: Final = self.group if self.is_upgraded else self._after(name, len(rows))
+        candidates = {name, *self._holders, *(nodes.keys() - self._up)}
+        self.homes: Final = frozenset(h for h in candidates if self.coordinator_of(h) == name)
+
+    def is_up(self, node: str) -> bool:
+        return node in self._up
+
+    def successor_of(self, node: str) -> str:
+        """Returns the next node that is up, or an empty string."""
+        return next(iter(self._after(node, 1)), "")
+
+    def holder_of(self, home: str) -> str:
+        """Returns the node that holds the accounts that were opened on `home`."""
+        return self._holders.get(home, home)
+
+    def coordinator_of(self, home: str) -> str:
+        """Returns the node that queues a home node's jobs, and restarts those of failed nodes."""
+        holder = self.holder_of(home)
+        return holder if holder in self._up else self.successor_of(home)
+
+    def involved_in(self, row: JobRow) -> set[str]:
+        """Returns the nodes that must learn of every change to a job's row."""
+        nodes = {row.home, self.coordinator_of(row.home), row.node, row.origin, row.superseded_on}
+        nodes.update(attempt.node for attempt in row.lives)
+        if row.vm_checkpoint is not None:
+            nodes.update(row.vm_checkpoint.holders)
+        return nodes
+
+    def _after(self, node: str, count: int) -> list[str]:
+        start = bisect_right(self.up, node)
+        count = min(count, len(self.up) - (node in self._up))
+        return [self.up[(start + step) % len(self.up)] for step in range(count)]
+
+
+class Membership:
+    """Caches the row of every node. Only the load of watched peers is current.
+
+    Attributes:
+        name: this node's name.
+        nodes: node rows, by name.
+        revisions: the store revision of each of those rows.
+        name_claims: the names that watched nodes have reserved for their pinned processes.
+        changes: counts the updates that changed more than a node's load.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name: Final = name
+        self.nodes: Final[dict[str, NodeRow]] = {}
+        self.revisions: Final[dict[str, int]] = {}
+        self.name_claims: Final[dict[str, NameClaim]] = {}
+        self.changes = 0
+        self._ring: Ring | None = None
+
+    @property
+    def ring(self) -> Ring:
+        """The current roles."""
+        if self._ring is None:
+            self._ring = Ring(self.name, self.nodes)
+        return self._ring
+
+    def update(self, row: NodeRow, revision: int) -> bool:
+        """Stores a node's row, and returns whether it was newer than the cached one."""
+        if self.revisions.get(row.name, -1) >= revision:
+            return False
+        before = self.nodes.get(row.name)
+        self.nodes[row.name], self.revisions[row.name] = row, revision
+        if before is None or announced_part(before) != announced_part(row):
+            self._ring = None
+            self.changes += 1
+        names = {*(row.bound or ())} if row.is_up else set[str]()
+        for name in {*(before.bound or () if before else ())} - names:
+            if name in self.name_claims and self.name_claims[name].node == row.name:
+                del self.name_claims[name]
+        for name in names:
+            if self.claim_of(name) is None:
+                self.name_claims[name] = NameClaim(row.name, revision)
+        return True
+
+    def claim_of(self, name: str) -> NameClaim | None:
+        """Returns the claim to a name in a current heartbeat, if there is one."""
+        claim = self.name_claims.get(name)
+        is_current = claim and (claim.node == self.name or claim.node in self.ring.watched)
+        return claim if is_current else None
+
+    def clear(self) -> None:
+        """Forgets all nodes, after a rollback of the store."""
+        self.nodes.clear()
+        self.revisions.clear()
+        self.name_claims.clear()
+        self._ring = None

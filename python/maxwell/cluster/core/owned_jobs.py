@@ -1,0 +1,305 @@
+"""Reconciles the attempts on this node with their jobs' rows, and applies restart policies."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core import vm_rows
+from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
+from maxwell.cluster.core.attempts import LocalAttempt
+from maxwell.cluster.core.job_status import encode_error, name_taken_error
+from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
+from maxwell.records.attempts import retry_delay_ns
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.assignment import JobAssignment
+    from maxwell.cluster.core.job_cache import JobCache
+    from maxwell.cluster.core.leases import LeaseManager
+    from maxwell.cluster.core.membership import Membership
+    from maxwell.cluster.core.state_schema import VmCheckpoint
+    from maxwell.cluster.core.vm_moves import VmMoves
+    from maxwell.records.job_usage import JobUsage
+
+SHORT_JOB_MS: Final = 500
+"""Delay before a job that runs on the node it was submitted to is published as `running`.
+
+A job that finishes sooner saves that write.
+"""
+FAILED_NODES_MAX: Final = 8
+"""The number of nodes that a job's retries avoid."""
+
+
+class OwnedJobs:
+    """Starts, stops and finishes the jobs that are assigned to this node."""
+
+    def __init__(
+        self,
+        members: Membership,
+        cache: JobCache,
+        leases: LeaseManager,
+        assignment: JobAssignment,
+        vms: VmMoves,
+    ) -> None:
+        self._members, self._cache, self._leases = members, cache, leases
+        self._assignment = assignment
+        self._vms = vms
+
+    # Input events.
+
+    def adopt(self, name: str, job: str, fence: int) -> None:
+        """Resumes tracking a job attempt that started before the API process restarted.
+
+        The job may have been reassigned to another node in the meantime.
+        """
+        self._cache.attempts[name] = LocalAttempt(job, fence, 0)
+
+    def on_started(self, name: str, fence: int, pid: int) -> None:
+        """Records that a job's process has started on this node."""
+        attempt = self._attempt(name, fence)
+        if attempt is not None and attempt.state == "starting":
+            attempt.state, attempt.pid = "running", pid
+
+    def on_start_failed(self, name: str, fence: int, exit_record: str, *, is_final: bool) -> None:
+        """Records a failed start. With `is_final`, the job is not retried on any node."""
+        attempt = self._attempt(name, fence)
+        if attempt is not None and attempt.state == "starting":
+            attempt.state, attempt.exit_record, attempt.is_final = "refused", exit_record, is_final
+
+    def on_exited(
+        self,
+        name: str,
+        fence: int,
+        exit_record: str,
+        *,
+        is_lost: bool = False,
+        has_failed: bool = False,
+        is_final: bool = False,
+        usage: JobUsage | None = None,
+        cost: AttemptCost = NO_COST,
+        checkpoint: VmCheckpoint | None = None,
+        event: str = "",
+        results: Amendment | None = None,
+    ) -> None:
+        """Records that a job's process on this node has exited.
+
+        Args:
+            name: the job name.
+            fence: the attempt's fencing token.
+            exit_record: the exit record, as JSON.
+            is_lost: whether the attempt ended because its cell or node stopped.
+            has_failed: whether the exit counts against the job's `retries`.
+            is_final: whether the job was killed or exhausted a lifetime limit.
+            usage: the total across all attempts, if known.
+            cost: the cost of this attempt alone.
+            checkpoint: a VM's latest state, which no node has resumed.
+            event: a sentence that explains why the VM was left in `checkpoint`.
+            results: adds the attempt's files to the row, in the write that accepts its exit.
+        """
+        attempt = self._attempt(name, fence)
+        if attempt is not None:
+            attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
+            attempt.is_final |= is_final
+            attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
+            attempt.checkpoint, attempt.event, attempt.results = checkpoint, event, results
+
+    def migrate(self, name: str, target: str) -> bool:
+        """Requests a migration; returns False unless the job is running and movable."""
+        row, attempt = self._cache.rows.get(name), self._cache.attempts.get(name)
+        if row is None or attempt is None or attempt.state != "running" or not row.is_movable:
+            return False
+        if row.vm is None:
+            attempt.target, attempt.is_evacuating = target, self._leases.is_overheated
+        elif not attempt.move.is_active:
+            attempt.move.target = target
+        self._cache.dirty.add(name)
+        return bool(target)
+
+    def cancel_migrations(self) -> None:
+        """Cancels migrations that have not started."""
+        for attempt in self._cache.attempts.values():
+            if not attempt.is_stopping:
+                attempt.target, attempt.is_evacuating = "", False
+                attempt.move.reset()
+
+    def with_local_state(self, row: JobRow) -> JobRow:
+        """Returns a job's row, marked as running if the job has already started on this node.
+
+        The stored row can still say `reserved`, because starts are published with a delay.
+        """
+        attempt = self._cache.attempts.get(row.name)
+        if row.state != "reserved" or attempt is None or not attempt.is_for(row) or not attempt.pid:
+            return row
+        return replace(_with_pid(row, attempt), state="running")
+
+    def _attempt(self, name: str, fence: int) -> LocalAttempt | None:
+        attempt = self._cache.attempts.get(name)
+        self._cache.dirty.add(name)
+        return attempt if attempt is not None and attempt.fence == fence else None
+
+    # Reconciliation.
+
+    def stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Stops the local process of a job that is no longer assigned to this node."""
+        if not attempt.is_active:
+            row = self._cache.rows.get(name)
+            if row is not None and row.id == attempt.id and _with_billed_pid(row, attempt) != row:
+                actions.append(self._cache.write(_with_billed_pid(row, attempt)))
+            else:
+                del self._cache.attempts[name]
+        elif not attempt.is_stopping:
+            attempt.is_stopping = True
+            actions.append(
+                Stop(name, attempt.fence, "reassigned", "the job was reassigned to another node")
+            )
+
+    def reconcile(
+        self, row: JobRow, attempt: LocalAttempt | None, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Reconciles a job assigned to this node."""
+        if attempt is None and self._is_inherited(row):
+            self.adopt(row.name, row.id, row.fence)
+            self.on_exited(row.name, row.fence, "", is_lost=True)
+        elif row.epoch != self._leases.epoch:
+            # Reclaim a job from an earlier epoch that no peer has taken over.
+            actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
+        elif attempt is None and self._has_name_conflict(row):
+            actions.append(
+                self._cache.write(
+                    replace(row, state="ended", ending=encode_error(name_taken_error(row.name)))
+                )
+            )
+        elif attempt is None:
+            epoch = row.epoch if row.state == "reserved" else 0
+            self._cache.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
+            actions.append(Start(row))
+        elif attempt.state == "refused":
+            if attempt.is_final:
+                actions.append(self._cache.write(self._ended_row(row, attempt)))
+            else:
+                refused = (*row.refused, self._members.name)
+                row = replace(
+                    _with_grant_released(row), refused=refused, reason=attempt.exit_record
+                )
+                actions.append(self._assignment.offer(row))
+        elif attempt.state == "ended":
+            row = row if attempt.results is None else attempt.results(row)
+            if attempt.checkpoint is None or attempt.is_final:
+                self._finish_or_restart(row, attempt, actions)
+            else:
+                self._vms.hand_over(_with_pid(row, attempt), attempt, actions)
+        elif attempt.state == "running":
+            self._reconcile_running(row, attempt, now_ms, actions)
+
+    def _reconcile_running(
+        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Publishes that a local job is running, and moves it if it must leave this node."""
+        if attempt.epoch != self._leases.epoch:
+            attempt.epoch = self._leases.epoch
+            actions.append(Renew(row.name, self._leases.epoch))
+        if row.vm is None:
+            if self._leases.is_draining and not attempt.target and row.is_movable:
+                attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
+        elif (
+            row.state == "running"
+            and row.vm.checkpoint is None
+            and not self._leases.is_shutting_down
+        ):
+            self._vms.move(row, attempt, now_ms, actions)
+        if attempt.seen_ms is None:
+            attempt.seen_ms = now_ms
+        is_short = row.home == self._members.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
+        if row.state == "reserved" and not is_short:
+            actions.append(self._cache.write(replace(_with_pid(row, attempt), state="running")))
+        elif attempt.target and not attempt.is_stopping:
+            attempt.is_stopping = True
+            reason = f"migrating to node {attempt.target}"
+            actions.append(Stop(row.name, attempt.fence, "migrated", reason))
+
+    def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Marks a job as ended or reschedules it, according to its restart policy."""
+        row = _with_pid(row, attempt)
+        has_failed = attempt.has_failed and not attempt.is_stopping
+        was_interrupted = attempt.is_lost or attempt.is_stopping
+        should_restart = {
+            "never": False,
+            "lost": attempt.is_lost or bool(attempt.target),
+            "on-failure": row.failures < row.retries if has_failed else was_interrupted,
+            "always": True,
+        }[row.restart]
+        if should_restart and not attempt.is_final:
+            row = vm_rows.restarted(row, _restart_cause(row, attempt))
+            row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+            is_evacuated = attempt.is_evacuating and bool(attempt.target)
+            row = replace(row, evacuated_from=self._members.name if is_evacuated else "")
+            row = replace(row, previous_cost=row.previous_cost + attempt.cost)
+            failures = row.failures + has_failed
+            delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
+            row = replace(row, failures=failures, retry_delay_ns=delay_ns)
+            if has_failed:
+                others = (node for node in row.failed_on if node != row.node)
+                row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
+            actions.append(self._assignment.offer(row, target=attempt.target))
+        else:
+            actions.append(self._cache.write(self._ended_row(row, attempt)))
+
+    def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
+        if row.vm is not None and not attempt.exit_record:
+            row = replace(row, pid=0)  # The engine has no record of the process.
+        return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
+
+    def _is_inherited(self, row: JobRow) -> bool:
+        """Returns whether an earlier node of this name may have started the current attempt.
+
+        The engine knows nothing of that start, and so would repeat it.
+        """
+        rival = self._leases.rival
+        if rival is None or row.epoch > rival.epoch:
+            return False
+        return rival.id != self._leases.metrics.id or (
+            row.state == "reserved" and rival.state != "left"
+        )
+
+    def _has_name_conflict(self, row: JobRow) -> bool:
+        """Returns whether a peer claimed the job's name for a pinned process before submission."""
+        claim = self._members.claim_of(row.name)
+        return (
+            claim is not None
+            and row.fence == 1
+            and row.state == "reserved"
+            and claim.node != self._members.name
+            and claim.revision < self._cache.seen[row.name].revision
+        )
+
+
+def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:
+    """Explains why a VM loses its progress; empty if its command exited by itself."""
+    if attempt.target:
+        return f"no node could take its checkpoint from node {row.node}"
+    return f"its state was lost on node {row.node}" if attempt.is_lost else ""
+
+
+def _with_grant_released(row: JobRow) -> JobRow:
+    """Removes a remote attempt that failed to start from a job's row, and returns the row.
+
+    The next attempt reuses the credits that were reserved for the removed attempt.
+    """
+    if not row.lives or row.lives[-1].fence != row.fence:
+        return row
+    return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))
+
+
+def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
+    """Returns the job's state with the ID of its local process filled in."""
+    return replace(_with_billed_pid(row, local), pid=local.pid or row.pid)
+
+
+def _with_billed_pid(row: JobRow, local: LocalAttempt) -> JobRow:
+    """Returns the job's state with the process ID from which an overdue bill is computed."""
+    attempts = tuple(
+        replace(attempt, pid=local.pid or attempt.pid) if attempt.fence == local.fence else attempt
+        for attempt in row.lives
+    )
+    return replace(row, lives=attempts)

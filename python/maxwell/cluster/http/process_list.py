@@ -1,0 +1,143 @@
+"""Lists the processes and jobs of all nodes, by asking each node for its own."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlencode
+
+import msgspec
+from msgspec.structs import replace
+from starlette.routing import Route
+
+from maxwell.api import models as api
+from maxwell.api.batch_totals import with_batch_totals
+from maxwell.cluster.core.job_status import process_of, with_job_cost
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
+from maxwell.daemon.http.responses import json_response
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    from maxwell.cluster.http.job_request_router import JobLocator
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.http.engine_client import EngineClient
+
+LISTING_PATH: Final = "/v1/cluster/listing"
+
+
+class _Listing(msgspec.Struct, frozen=True):
+    """One node's processes, and its jobs' rows with their revisions."""
+
+    processes: list[api.Process] = []
+    rows: list[tuple[int, JobRow]] = []
+
+
+class ProcessLister:
+    """Merges the nodes' processes with the rows of their jobs."""
+
+    def __init__(self, member: Member, engine: EngineClient, locator: JobLocator) -> None:
+        self._member, self._engine, self._locator = member, engine, locator
+        self.peer_route: Final = Route(LISTING_PATH, self._serve)
+
+    async def processes(
+        self,
+        wanted: messages.ListProcesses,
+        nodes: Container[str] | None = None,
+        *,
+        timeout_s: float = PEER_TIMEOUT_S,
+    ) -> list[api.Process]:
+        """Lists the processes and waiting jobs of this node and `nodes`, by default all peers."""
+        peers = [node for node in self._locator.peers.nodes if nodes is None or node in nodes]
+        replies = await asyncio.gather(
+            *(self._list_peer(node, wanted, timeout_s) for node in peers)
+        )
+        listings = {
+            self._member.name: await self._list_local(wanted),
+            **dict(zip(peers, replies, strict=True)),
+        }
+        copies = [copy for listing in listings.values() for copy in listing.rows]
+        rows = {row.name: row for _, row in sorted(copies, key=lambda c: (c[0], c[1].pid))}
+        found = [
+            with_job_details(process, node, rows.get(process.name))
+            for node, listing in listings.items()
+            for process in listing.processes
+            if _is_current(process, node, rows.get(process.name))
+        ]
+        shown = {process.name for process in found}
+        found += [
+            process_of(row, is_lost=self._locator.is_lost(row))
+            for row in rows.values()
+            if row.name not in shown and (wanted.all or row.state != "ended")
+        ]
+        found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
+        return with_batch_totals(found, remote_only=True)
+
+    async def _list_local(self, wanted: messages.ListProcesses) -> _Listing:
+        processes = (await self._engine.request(wanted, messages.ProcessList)).processes
+        reconciler = self._member.reconciler
+        if reconciler.has_name_conflict:
+            return _Listing(processes)
+        rows = [
+            (reconciler.revision_of(name), reconciler.with_local_state(row))
+            for name, row in (reconciler.jobs if wanted.all else reconciler.unsettled).items()
+            if name.startswith(wanted.prefix) and reconciler.watch.needs(row)
+            if not row.is_placeholder
+        ]
+        return _Listing(processes, rows)
+
+    async def _list_peer(
+        self, node: str, wanted: messages.ListProcesses, timeout_s: float
+    ) -> _Listing:
+        relay = self._member.relay
+        with suppress(MaxwellError):
+            if self._member.reconciler.is_upgraded:
+                path = (
+                    f"{LISTING_PATH}?{urlencode({'all': int(wanted.all), 'prefix': wanted.prefix})}"
+                )
+                reply = await relay.request(node, "GET", path, timeout_s=timeout_s)
+                return msgspec.json.decode(reply.body, type=_Listing)
+            path = f"{api.API}/processes{'?all=1' if wanted.all else ''}"
+            reply = await relay.request(node, "GET", path, timeout_s=timeout_s)
+            return _Listing(msgspec.json.decode(reply.body, type=list[api.Process]))
+        return _Listing()
+
+    async def _serve(self, request: Request) -> Response:
+        query = request.query_params
+        listing = await self._list_local(
+            messages.ListProcesses(query["all"] == "1", query["prefix"])
+        )
+        rows = [(revision, _without_environment(row)) for revision, row in listing.rows]
+        return json_response(replace(listing, rows=rows))
+
+
+def with_job_details(process: api.Process, node: str, row: JobRow | None) -> api.Process:
+    """Adds the node name to a process status. For a job, also adds account and warnings."""
+    if row is not None and (row.node, row.pid) == (node, process.pid):
+        warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
+        process = replace(
+            process, node=node, restart=row.restart, account=row.account, warnings=warnings
+        )
+        return with_job_cost(process, row)
+    return replace(process, node=node)
+
+
+def _is_current(process: api.Process, node: str, row: JobRow | None) -> bool:
+    """Returns False for an exited process whose job has since restarted or moved."""
+    if row is not None and row.superseded_on:
+        return (node, process.pid) not in row.previous
+    is_present = row is None or (row.node, row.pid) == (node, process.pid)
+    return is_present or process.outcome is None
+
+
+def _without_environment(row: JobRow) -> JobRow:
+    work: dict[str, Any] = msgspec.json.decode(row.work)
+    work.get("process", {}).pop("env", None)
+    return replace(row, work=msgspec.json.encode(work).decode(), encrypted_env="")

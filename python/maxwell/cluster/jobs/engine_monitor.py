@@ -1,0 +1,108 @@
+"""Measures this node's load for heartbeats and placement, and notices a hung engine."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cgroup_limits import available_memory_bytes, group_limits
+from maxwell.cluster.core.capacity import ProcessLoad
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+from maxwell.vm.monitors.selection import has_vm_programs
+
+if TYPE_CHECKING:
+    from maxwell.api import models as api
+    from maxwell.cluster.core.state_schema import NodeRow
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+
+METRICS_INTERVAL_S: Final = 2.0
+ANSWER_MS_MAX: Final = 1_000
+"""Heartbeats and new jobs wait while the engine has left a request unanswered for this long."""
+SAMPLE_INTERVAL_S: Final = 0.25
+SAMPLE_S_PER_PROCESS: Final = 0.002
+"""Lengthens the interval on a node with many processes, which bounds the cost of listing them."""
+
+
+class EngineMonitor:
+    """Polls the engine. `full_mw` is the node's power draw with all cores busy."""
+
+    def __init__(self, member: MemberContext, engine: EngineClient, full_mw: int) -> None:
+        self._member, self._engine, self._full_mw = member, engine, full_mw
+        self._asked_ms: int | None = None
+        self._has_processes = asyncio.Event()
+
+    def is_responsive(self) -> bool:
+        """Returns whether the engine answers requests."""
+        return self._asked_ms is None or self._member.now_ms() - self._asked_ms < ANSWER_MS_MAX
+
+    def on_change(self, change: api.Change) -> None:
+        """Handles a process's lifecycle event."""
+        self._has_processes.set()
+        if change.change == "ended":
+            self._member.reconciler.capacity.on_process_exit(
+                change.process.name, change.process.pid
+            )
+            self._member.wake()
+
+    async def poll_metrics(self) -> None:
+        """Refreshes the figures of the next heartbeat, until cancelled."""
+        reconciler = self._member.reconciler
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        memory_bytes = min(memory_bytes, group_limits().memory_bytes or memory_bytes)
+        reconciler.metrics = replace(reconciler.metrics, memory_bytes=memory_bytes)
+        while True:
+            self._asked_ms = self._member.now_ms()
+            with suppress(MaxwellError):
+                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
+                if node.cells != reconciler.metrics.cells:
+                    reconciler.request_heartbeat()
+                reconciler.metrics = _with_metrics(reconciler.metrics, node, self._full_mw)
+            self._asked_ms = None
+            await asyncio.sleep(METRICS_INTERVAL_S)
+
+    async def poll_processes(self) -> None:
+        """Samples the local processes. One that sleeps in two successive samples is idle."""
+        sleeping: set[int] = set()
+        processes: list[api.Process] = []
+        while True:
+            self._has_processes.clear()
+            with suppress(MaxwellError):
+                listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+                processes = [p for p in listing.processes if not p.batch]
+            before, sleeping = sleeping, {p.pid for p in processes if self._is_sleeping(p)}
+            loads = {
+                p.name: ProcessLoad(p.pid, p.pid in before and p.pid in sleeping, p.memory_bytes)
+                for p in processes
+            }
+            self._member.reconciler.capacity.on_sample(loads, available_memory_bytes())
+            self._member.wake()
+            if not processes:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(METRICS_INTERVAL_S):
+                        await self._has_processes.wait()
+            await asyncio.sleep(max(SAMPLE_INTERVAL_S, SAMPLE_S_PER_PROCESS * len(processes)))
+
+    def _is_sleeping(self, process: api.Process) -> bool:
+        if process.state != "pending":
+            return process.state in ("blocked", "broke")
+        # A node that cannot fund or start a batch's job must not go on to take the whole batch.
+        row = self._member.jobs.get(process.name)
+        return row is None or not row.batch or row.retry_delay_ns > 0
+
+
+def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
+    capacity_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
+    return replace(
+        before,
+        cells=node.cells,
+        price_ppm=max(1_000_000, node.price_ppm),
+        headroom_mw=max(0, capacity_mw - node.power_mw),
+        power_mw=node.power_mw,
+        runs_vms=before.runs_vms or has_vm_programs(),
+    )

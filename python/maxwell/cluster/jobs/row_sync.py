@@ -1,0 +1,303 @@
+"""Moves rows between the reconciler, JetStream and peers, and wakes tasks that wait for them."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from itertools import starmap
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from nats.errors import Error as NatsError
+
+from maxwell.cluster.core import actions, row_versions
+from maxwell.cluster.core.membership import GROUP_SIZE
+from maxwell.cluster.jobs.error_boundary import log
+from maxwell.cluster.transport.jetstream import ALL_KEYS, ClusterStore, key_of
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Sequence
+
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.cluster.transport.jetstream import Client
+
+WATCH_TIMEOUT_S: Final = 1.0
+"""Maximum wait for an acknowledged write to appear in the subscription to store updates."""
+READ_TIMEOUT_S: Final = 3.0
+FOLLOW_S_MIN: Final = 0.05
+FOLLOW_S_MAX: Final = 2.0
+"""Bounds of the growing interval at which a waiting client's node reads another node's job."""
+DELETES_MAX: Final = 50
+"""Maximum number of concurrent deletions."""
+
+
+class RowSync:
+    """Executes the reconciler's store actions, and reads other rows on demand.
+
+    Attributes:
+        store: the cluster store, once connected.
+        wakeup: set when a reconciliation pass is due.
+    """
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member, self._reconciler = member, member.reconciler
+        self.store: ClusterStore | None = None
+        self.wakeup: Final = asyncio.Event()
+        self._waiters: dict[str, set[asyncio.Event]] = {}
+        """The waiting tasks by job name. Those under the empty name wake on every change."""
+        self._membership_changes = 0
+        self._is_full = False
+        """Whether the current out-of-storage condition has been logged."""
+
+    def connect(self, client: Client) -> ClusterStore:
+        """Creates the store."""
+        reconciler, now_ms = self._reconciler, self._member.now_ms
+
+        def on_node(
+            handle: Callable[[NodeRow, int, int], None], row: NodeRow, revision: int
+        ) -> None:
+            handle(row, revision, now_ms())
+            self._notify()
+
+        def on_found(name: str, row: JobRow | None, revision: int) -> None:
+            reconciler.watch.on_found(name, row, revision, now_ms())
+            if name in reconciler.jobs:
+                self._notify(name)
+
+        def on_rollback() -> None:
+            log("JetStream state was rolled back; restoring this node's cached rows")
+            reconciler.on_rollback(now_ms())
+
+        self.store = ClusterStore(
+            client,
+            partial(on_node, reconciler.on_node_update),
+            self._on_job,
+            on_rollback,
+            self.wake,
+            on_expired=reconciler.forget_job,
+            on_announcement=partial(on_node, reconciler.on_announcement),
+            on_found=on_found,
+            watched_keys=self._watched_keys,
+        )
+        return self.store
+
+    def _watched_keys(self) -> Sequence[str]:
+        ring = self._reconciler.membership.ring
+        if not ring.is_upgraded:
+            return ALL_KEYS
+        names = ["*"] if len(ring.up) <= GROUP_SIZE + 1 else [self._member.name, *ring.group]
+        return ["member.*", *(key_of("node", name) for name in names)]
+
+    def _on_job(self, name: str, row: JobRow | None, revision: int) -> None:
+        if self._reconciler.on_job_update(name, row, revision, self._member.now_ms()):
+            self._notify(name)
+
+    def on_notification(self, data: bytes) -> None:
+        """Handles a row that a peer has sent."""
+        with suppress(msgspec.DecodeError, row_versions.UnsupportedSchemaError):
+            revision, data = row_versions.split_revision(data)
+            row = row_versions.decode_job(data)
+            self._on_job(row.name, row, revision)
+
+    # Waiting.
+
+    def wake(self, job: str = "") -> None:
+        """Wakes the reconciler, and the tasks that wait for `job` or for any change."""
+        self.wakeup.set()
+        self._notify(job)
+
+    def _notify(self, job: str = "") -> None:
+        for listener in self._member.job_listeners if job else ():
+            listener(job)
+        if self._reconciler.has_work:
+            self.wakeup.set()
+        names, changes = {"", job}, self._reconciler.membership.changes
+        if changes != self._membership_changes:
+            names, self._membership_changes = self._waiters, changes
+        for name in names:
+            for changed in self._waiters.get(name, ()):
+                changed.set()
+
+    async def wait_until(
+        self, predicate: Callable[[], bool], *, timeout_s: float | None = None, job: str = ""
+    ) -> bool:
+        """Waits for a condition on cluster state; returns False on timeout.
+
+        With `job`, the condition may depend only on that job and on the states of nodes. The job's
+        row is then kept current, even if the job does not involve this node.
+        """
+        if predicate():
+            return True
+        changed = asyncio.Event()
+        self._waiters.setdefault(job, set()).add(changed)
+        follower = asyncio.create_task(self._follow(job, changed)) if job else None
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not predicate():
+                    await changed.wait()
+                    changed.clear()
+        except TimeoutError:
+            return False
+        finally:
+            if follower is not None:
+                follower.cancel()
+            self._waiters[job].discard(changed)
+            if not self._waiters[job]:
+                del self._waiters[job]
+        return True
+
+    async def _follow(self, name: str, changed: asyncio.Event) -> None:
+        delay_s = FOLLOW_S_MIN
+        while changed in self._waiters.get(name, ()):
+            await asyncio.sleep(FOLLOW_S_MAX if self._is_current(name) else delay_s)
+            delay_s = min(FOLLOW_S_MAX, delay_s * 1.1)
+            await self.find_job(name)
+            changed.set()
+
+    # Reads.
+
+    def _is_current(self, name: str) -> bool:
+        """Returns whether this node is told of every change to a job's row."""
+        row = self._reconciler.unsettled.get(name)
+        return self._reconciler.watch.needs(row) if row else not self._reconciler.is_upgraded
+
+    async def load_job(self, name: str) -> JobRow | None:
+        """Returns any job's row, and caches it briefly.
+
+        Raises:
+            NodeError: MX2030 if the row cannot be read.
+        """
+        if not (self._member.is_connected and self._is_current(name)):
+            self._reconciler.watch.visit(name, self._member.now_ms())
+            if not await self._read(name, self._reconciler.on_job_update):
+                raise NodeError(
+                    f"failed to read job {name!r} from the cluster",
+                    code="MX2030",
+                    hint="check that the NATS server is running, then try again",
+                )
+        return self._member.jobs.get(name)
+
+    async def find_job(self, name: str) -> JobRow | None:
+        """Like `load_job`, but returns the cached row while the cluster is unreachable."""
+        if self._member.is_connected:
+            with suppress(NodeError):
+                await self.load_job(name)
+        return self._member.jobs.get(name)
+
+    async def _read(
+        self, name: str, handle: Callable[[str, JobRow | None, int, int], object]
+    ) -> bool:
+        if self.store is None:
+            return False
+        known, found = self._reconciler.revision_of(name), None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(READ_TIMEOUT_S):
+                found = await self.store.read_job(name)
+        if found is None:
+            return False
+        if found[1]:
+            handle(name, *found, self._member.now_ms())
+        else:
+            self._reconciler.watch.on_missing(name, known, self._member.now_ms())
+        if self._reconciler.revision_of(name) != known:
+            self._notify(name)
+        return True
+
+    async def load_nodes(self) -> dict[str, NodeRow]:
+        """Returns the latest heartbeat of every member. Without NATS, returns the cached ones."""
+        is_watched = "node.*" in self._watched_keys()
+        if self.store is not None and self._member.relay.is_connected and not is_watched:
+            with suppress(TimeoutError, NatsError):
+                async with asyncio.timeout(READ_TIMEOUT_S):
+                    await self.store.scan("node")
+        return self._reconciler.members
+
+    # Writes.
+
+    async def execute(self, action: actions.StoreAction) -> None:
+        """Executes an action. The reconciler repeats those that fail."""
+        assert self.store is not None
+        match action:
+            case actions.WriteNode() | actions.WriteJob():
+                with suppress(NodeError):  # Already logged.
+                    await self.write(action)
+            case actions.Announce():
+                await self.store.announce(action)
+            case actions.Notify(nodes, row, revision):
+                data = row_versions.encode_with_revision(row, revision)
+                for node in nodes:
+                    await self._member.relay.notify(node, data)
+            case actions.ReadJob(name):
+                await self._read(name, self._reconciler.watch.on_read)
+            case actions.ScanJobs():
+                try:
+                    await self.store.scan("job")
+                except (TimeoutError, NatsError):
+                    await asyncio.sleep(1)
+                    self._reconciler.watch.reload()
+                self._reconciler.watch.on_scanned()
+                self.wake()
+
+    async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
+        """Writes to the cluster store; returns the revision, or None on conflict or timeout.
+
+        Raises:
+            NodeError: MX2034 if JetStream is full.
+        """
+        assert self.store is not None
+        revision = None
+        try:
+            revision = await self.store.write(action)
+            self._is_full &= revision is None
+            if revision is not None and not self._reconciler.is_upgraded:
+                # Older nodes claim names in heartbeats, so apply all earlier revisions first.
+                store = self.store
+                await self.wait_until(
+                    lambda: store.last_revision >= revision, timeout_s=WATCH_TIMEOUT_S
+                )
+        except NodeError as error:
+            if not self._is_full:
+                self._is_full = True
+                log(
+                    f"{error.message}; jobs will wait until space is available (hint: {error.hint})"
+                )
+            raise
+        finally:
+            self._reconciler.on_write_result(action, revision, self._member.now_ms())
+            self.wake(action.row.name if isinstance(action, actions.WriteJob) else "")
+        return revision
+
+    async def invalidate_writes(self, name: str) -> None:
+        """Tries to advance a job's revision without a change, so that delayed writes conflict."""
+        if not (
+            self._member.relay.is_connected and self._reconciler.has_lease(self._member.now_ms())
+        ):
+            return
+        row, revision = self._reconciler.jobs.get(name), self._reconciler.revision_of(name)
+        if row is None:
+            await self._delete_job(name, revision)
+        else:
+            await self.execute(actions.WriteJob(row, revision))
+
+    async def prune(self, kept_ids: Container[str], kept_names: Container[str]) -> None:
+        """Deletes this node's oldest finished jobs, except those with the given IDs or names."""
+        now_ms = self._member.now_ms()
+        if self._reconciler.has_lease(now_ms):
+            excess = self._reconciler.watch.excess_finished_jobs(now_ms, kept_ids, kept_names)
+            for start in range(0, len(excess), DELETES_MAX):
+                await asyncio.gather(
+                    *starmap(self._delete_job, excess[start : start + DELETES_MAX])
+                )
+
+    async def _delete_job(self, name: str, revision: int) -> None:
+        assert self.store is not None
+        # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
+        nodes = () if self._reconciler.is_upgraded else self._reconciler.nodes.values()
+        expires = all(node.schema_max > 1 for node in nodes if node.is_up)
+        if deleted := await self.store.delete_job(name, revision, expires=expires):
+            self._on_job(name, None, deleted)
+        else:
+            await self.execute(actions.ReadJob(name))
