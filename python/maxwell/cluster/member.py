@@ -23,6 +23,7 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.engine_monitor import EngineMonitor
+from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.error_boundary import log, supervise
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.local import LocalJobs
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.cluster.jobs.member_interface import HeldLedgers
     from maxwell.cluster.transport.jetstream import Client, Subscription
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore
@@ -78,6 +80,7 @@ class Member:
 
     relay: Relay
     client: Client
+    ledger: HeldLedgers
     _queue: QueueWorker
 
     def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
@@ -99,6 +102,7 @@ class Member:
         self.reconciler.metrics = replace(
             self.reconciler.metrics,
             runs_vms=has_vm_programs(),
+            has_env_key=bool(config.env_key_file),
             providers=configured_providers(os.environ),
         )
         self._rows = RowSync(self)
@@ -107,6 +111,7 @@ class Member:
         """Called with a job's name when its cached row may have changed."""
         self._is_denied = False
         self._store_tasks: set[asyncio.Task[None]] = set()
+        self.env: Final = EnvEncryption(self.reconciler, config.env_key_file)
         self.files: Final = JobFiles(self, uploads)
         self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
@@ -169,7 +174,7 @@ class Member:
                     supervise("pruning jobs", self._prune_jobs),
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
-                    supervise("delivering results", self.files.deliver_results),
+                    supervise("delivering results", self.files.results.run),
                     supervise("deleting VM checkpoints", self.vms.sweep),
                     self.rewards.register(store),
                     self._run_thermal(store),

@@ -75,7 +75,7 @@ class JobAssignment:
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
         before = self._cache.rows.get(row.name)
-        if before is not None and (before.state != "ended" or before.lives):
+        if before is not None and not before.is_replaceable:
             return None
         row = self._versioned(row)
         if target == self._name and self._leases.epoch:

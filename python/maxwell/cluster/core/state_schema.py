@@ -286,6 +286,12 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
         return bool(self.superseded_on) and not self.work
 
     @property
+    def is_replaceable(self) -> bool:
+        """Whether a new job may take the row without losing a bill or a result."""
+        has_results = self.folder_at and self.folder != self.sent
+        return self.state == "ended" and not (self.lives or has_results)
+
+    @property
     def is_settled(self) -> bool:
         """Whether the job has ended, is paid for and has no results left to deliver."""
         return self.state == "ended" and not (self.lives or self.grants or self.folder_at)

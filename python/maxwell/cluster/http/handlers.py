@@ -16,15 +16,17 @@ from maxwell.cluster.core.job_status import (
     describe_funding_wait,
     describe_status,
     failure_of,
+    is_delivering,
     process_of,
 )
 from maxwell.cluster.core.move_explanation import describe_cost, describe_history
+from maxwell.cluster.http.batch_wait import wait_through_takeover
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.cluster.http.process_list import ProcessLister, with_job_details
+from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.jobs.name_reservations import NAMES_PATH
@@ -230,7 +232,7 @@ class ClusterHandlers(LocalHandlers):
 
     def _with_job_details(self, process: api.Process, node: str) -> api.Process:
         row = self._member.jobs.get(process.name)
-        return with_job_details(
+        return self._lister.with_job_details(
             process, node, row and self._member.reconciler.with_local_state(row)
         )
 
@@ -255,9 +257,9 @@ class ClusterHandlers(LocalHandlers):
         if row is None:
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
-            return json_response(process_of(row, is_lost=self._locator.is_lost(row)))
+            return json_response(self._lister.status_of(row))
         if row.state == "ended" and (row.ending or not row.pid):
-            return json_response(process_of(row))
+            return json_response(self._lister.status_of(row))
         response = await self._locator.forward(row.node, request)
         return json_response(
             self._with_job_details(_process_decoder.decode(bytes(response.body)), row.node)
@@ -267,7 +269,8 @@ class ClusterHandlers(LocalHandlers):
         """Waits for a process on any node to exit without restarting, and returns its status."""
         row = await self._locator.job(request)
         if row is None:
-            return await self._locator.route_to_owner(request, super().wait)
+            wait = partial(self._locator.route_to_owner, request, super().wait)
+            return await wait_through_takeover(self._member, wait)
 
         async def ending() -> AsyncIterator[bytes]:
             await self._member.wait_until(
@@ -275,7 +278,7 @@ class ClusterHandlers(LocalHandlers):
             )
             found = self._member.jobs.get(row.name, row)
             found = row if found.is_placeholder else found
-            ending = process_of(found)
+            ending = self._lister.status_of(found)
             if found.state != "ended":
                 ending = with_node_down(ending)
             yield encode(ending)
@@ -287,8 +290,7 @@ class ClusterHandlers(LocalHandlers):
         if found is None or found.id != row.id:
             return True
         # Results must be written back before a waiting client sees the exit.
-        is_delivering = found.folder_at and self._locator.is_up(found.directory_node)
-        return found.state == "ended" and not is_delivering
+        return found.state == "ended" and not is_delivering(found, self._locator.is_up)
 
     def _is_stranded(self, row: JobRow) -> bool:
         """Returns whether a job is on a node that is down and has the restart policy `never`."""
@@ -297,8 +299,11 @@ class ClusterHandlers(LocalHandlers):
 
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""
-        row = await self._locator.remote_job(request)
-        if row is None:
+        row = await self._locator.job(request)
+        if row and (status := self._lister.status_of(row)).cause == "results_missing":
+            lines = (f"{row.name} exited; {status.reason}", *status.warnings, "")
+            return Response("\n".join(lines), media_type="text/plain")
+        if row is None or (row.node == self.name and row.pid):
             return await self._locator.route_to_owner(request, super().why)
         is_lost = self._locator.is_lost(row)
         if failure := failure_of(row):

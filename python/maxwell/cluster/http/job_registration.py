@@ -127,6 +127,9 @@ class _PendingRegistration:
             if seen is not None and (before is None or _user_of(seen) != _user_of(before)):
                 self._unconfirmed = None
                 return seen
+            if self._row.batch and not member.billing.holds(self._row.home):
+                break  # Another node may be continuing the batch.
+            self._check_can_settle(seen)
             action = reconciler.submit(replace(self._row, name=name), target)
             is_sent = action is not None and member.relay.is_connected
             try:
@@ -163,6 +166,22 @@ class _PendingRegistration:
             return member.name  # The engine lets it wait for income, or rejects it.
         self._row = replace(row, grants=(grant,))
         return assignment.first_node(row) if target == member.name else target
+
+    def _check_can_settle(self, earlier: JobRow | None) -> None:
+        """Raises MX2005 if the name's last job needs a node that is down to finish."""
+        if earlier is None or earlier.is_replaceable:
+            return
+        reconciler = self._member.reconciler
+        needed = {attempt.node for attempt in earlier.lives if not attempt.used}
+        needed |= {earlier.directory_node} if earlier.folder_at else set[str]()
+        for name in sorted(needed & reconciler.members.keys()):
+            if not reconciler.nodes[name].is_up:
+                raise NodeError(
+                    f"the bill or the results of the last job named {earlier.name!r} wait for "
+                    f"node {name}, which is down",
+                    code="MX2005",
+                    hint=f"choose another name, start that node, or run `maxwell node rm {name}`",
+                )
 
     def _withdraw(self) -> None:
         if not self._row.batch:  # A batch submits the same job again, perhaps on another node.

@@ -13,7 +13,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.api.batch_totals import with_batch_totals
-from maxwell.cluster.core.job_status import process_of, with_job_cost
+from maxwell.cluster.core.job_status import process_of, with_delivery, with_job_cost
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.daemon.http.responses import json_response
@@ -66,14 +66,14 @@ class ProcessLister:
         copies = [copy for listing in listings.values() for copy in listing.rows]
         rows = {row.name: row for _, row in sorted(copies, key=lambda c: (c[0], c[1].pid))}
         found = [
-            with_job_details(process, node, rows.get(process.name))
+            self.with_job_details(process, node, rows.get(process.name))
             for node, listing in listings.items()
             for process in listing.processes
             if _is_current(process, node, rows.get(process.name))
         ]
         shown = {process.name for process in found}
         found += [
-            process_of(row, is_lost=self._locator.is_lost(row))
+            self.status_of(row)
             for row in rows.values()
             if row.name not in shown and (wanted.all or row.state != "ended")
         ]
@@ -117,16 +117,21 @@ class ProcessLister:
         rows = [(revision, _without_environment(row)) for revision, row in listing.rows]
         return json_response(replace(listing, rows=rows))
 
+    def with_job_details(self, process: api.Process, node: str, row: JobRow | None) -> api.Process:
+        """Adds the node name to a process status. For a job, also adds account and warnings."""
+        if row is not None and (row.node, row.pid) == (node, process.pid):
+            warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
+            process = replace(
+                process, node=node, restart=row.restart, account=row.account, warnings=warnings
+            )
+            return with_delivery(with_job_cost(process, row), row, self._locator.is_up)
+        return replace(process, node=node)
 
-def with_job_details(process: api.Process, node: str, row: JobRow | None) -> api.Process:
-    """Adds the node name to a process status. For a job, also adds account and warnings."""
-    if row is not None and (row.node, row.pid) == (node, process.pid):
-        warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
-        process = replace(
-            process, node=node, restart=row.restart, account=row.account, warnings=warnings
+    def status_of(self, row: JobRow) -> api.Process:
+        """Returns a job's status as far as its row tells."""
+        return with_delivery(
+            process_of(row, is_lost=self._locator.is_lost(row)), row, self._locator.is_up
         )
-        return with_job_cost(process, row)
-    return replace(process, node=node)
 
 
 def _is_current(process: api.Process, node: str, row: JobRow | None) -> bool:

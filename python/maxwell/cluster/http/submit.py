@@ -147,6 +147,9 @@ class SubmissionRouter:
                 return await self._submit_pinned(submission, warnings=(PINNED_WARNING + job,))
         elif not is_portable(submission) or not (job := await self._prepare(submission, directory)):
             return await self._submit_pinned(submission)
+        job = job._replace(
+            row=await self._member.files.replicate(self._member.env.encrypt_row(job.row))
+        )
         if job.parsed.processes[0].is_template:
             return await self._submit_pinned(job.spec, batch_template=job.row)
         return await self._start(job, submission, directory)
@@ -282,8 +285,6 @@ class SubmissionRouter:
             await self._wait_for_start(row)
         finally:
             self._member.local_jobs.parsed.pop(id_, None)
-        if row.restart != "never":
-            await self._member.files.replicate(row)
         current = self._member.jobs.get(row.name)
         if (
             current is not None

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.jobs.env_encryption import EnvEncryption
     from maxwell.cluster.jobs.file_transfer import JobFiles
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
@@ -17,6 +18,12 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.vms.local_vms import LocalVms
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
+
+
+class HeldLedgers(Protocol):
+    """Knows whose accounts this node may draw on."""
+
+    def holds(self, home: str) -> bool: ...
 
 
 class MemberContext(Protocol):
@@ -39,6 +46,12 @@ class MemberContext(Protocol):
 
     @property
     def job_listeners(self) -> list[Callable[[str], None]]: ...
+
+    @property
+    def env(self) -> EnvEncryption: ...
+
+    @property
+    def ledger(self) -> HeldLedgers: ...
 
     @property
     def files(self) -> JobFiles: ...
