@@ -11,6 +11,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS_MAX: Final = 16
 """Number of earlier attempts whose logs can be requested."""
+FENCE_VARIABLE: Final = "MAXWELL_FENCE"
+"""Holds a cluster attempt's fencing token, which is larger for each later attempt of its job."""
 BACKOFF_NS_MIN: Final = 100_000_000
 BACKOFF_NS_MAX: Final = 60_000_000_000
 

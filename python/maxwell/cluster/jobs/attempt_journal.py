@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 COMPACT_AFTER_LINES: Final = 10_000
 """The journal is compacted after this many appends."""
+STARTS_MAX: Final = 2_000
+"""The number of starts to remember beyond the active ones: twice the attempts of a full node."""
 
 
 class _JournalRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -22,6 +24,8 @@ class _JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     job: str = ""
     """The job ID, or empty if the attempt has ended."""
     fence: int = 0
+    earlier_pid: int = 0
+    """The process that had the name before, whose exit is not this attempt's."""
 
 
 _decode: Final = msgspec.json.Decoder(_JournalRecord).decode
@@ -31,7 +35,8 @@ _encode: Final = msgspec.json.Encoder().encode
 class AttemptJournal:
     """An append-only journal of attempt starts and exits.
 
-    The file need not survive a reboot, because no attempt does.
+    Starts are remembered after the exit, which may take long to reach the cluster store. The file
+    is not synced: after a power failure, the engine's idempotency keys prevent a second start.
 
     Attributes:
         active: the job ID and fencing token of each active attempt, by job name.
@@ -39,6 +44,7 @@ class AttemptJournal:
 
     def __init__(self, path: Path) -> None:
         self.active: dict[str, tuple[str, int]] = {}
+        self._starts: dict[tuple[str, int], _JournalRecord] = {}
         with suppress(OSError, msgspec.DecodeError):  # the last line may be torn
             for line in path.read_bytes().splitlines():
                 self._apply(_decode(line))
@@ -50,9 +56,14 @@ class AttemptJournal:
         with suppress(OSError):  # A node with a full disk must still serve its API.
             self._compact()
 
-    def record_start(self, name: str, job: str, fence: int) -> None:
+    def record_start(self, name: str, job: str, fence: int, earlier_pid: int = 0) -> None:
         """Records a run of a job, or raises `OSError`. Call before starting its process."""
-        self._append(_JournalRecord(name, job, fence))
+        self._append(_JournalRecord(name, job, fence, earlier_pid))
+
+    def earlier_pid(self, job: str, fence: int) -> int | None:
+        """Returns what `record_start` stored for an attempt, or None if it never started."""
+        start = self._starts.get((job, fence))
+        return None if start is None else start.earlier_pid
 
     def record_exit(self, name: str) -> None:
         """Records that a job's local process has exited. The next write repairs a failed one."""
@@ -72,14 +83,17 @@ class AttemptJournal:
     def _apply(self, line: _JournalRecord) -> None:
         if line.job:
             self.active[line.name] = (line.job, line.fence)
+            self._starts[line.job, line.fence] = line
         else:
             self.active.pop(line.name, None)
 
     def _compact(self) -> None:
-        lines = [
-            _encode(_JournalRecord(name, *attempt)) + b"\n" for name, attempt in self.active.items()
-        ]
-        put_file(self._path, b"".join(lines))
+        active = [self._starts[attempt] for attempt in self.active.values()]
+        ended = [start for key, start in self._starts.items() if self.active.get(start.name) != key]
+        del ended[:-STARTS_MAX]
+        self._starts = {(start.job, start.fence): start for start in (*ended, *active)}
+        records = [*ended, *map(_JournalRecord, {start.name for start in ended}), *active]
+        put_file(self._path, b"".join(_encode(record) + b"\n" for record in records))
         self._file = self._path.open("ab", buffering=0)
         self._lines = 0
 

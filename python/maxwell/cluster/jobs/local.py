@@ -16,6 +16,7 @@ from maxwell.cluster.core.discounts import net_cost
 from maxwell.cluster.core.job_status import attempt_history, encode_error, with_missing_results
 from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
+from maxwell.cluster.jobs.engine_submission import UNWRITABLE, latest_pid, submit_attempt
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
@@ -24,8 +25,8 @@ from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.cluster.jobs.vms.local_vms import VmExit, resumed_config
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError
-from maxwell.records.attempts import is_retryable_failure
+from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.attempts import FENCE_VARIABLE, is_retryable_failure
 from maxwell.records.job_usage import JobUsage
 
 if TYPE_CHECKING:
@@ -45,8 +46,10 @@ _PERMANENT_ERRORS: Final = ("MX10", "MX11", "MX12", "MX15")
 
 _INSUFFICIENT_FUNDS: Final = "MX1301"
 """Insufficient funds. On a job's home node, this error is returned to the submitter."""
-_TRANSIENT_ERRORS: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
-"""Transient errors that leave a job queued: no funds, name in use, admission paused."""
+_TRANSIENT_ERRORS: Final = (_INSUFFICIENT_FUNDS, "MX2005", UNWRITABLE, "MX2030")
+"""Transient errors that leave a job queued: no funds, name in use, a full disk, no NATS."""
+REFUSALS_MAX: Final = 8
+"""A job fails once this many nodes could not prepare it."""
 START_RETRY_S: Final = 600.0
 """A job that this node cannot prepare is retried for at most this long."""
 
@@ -96,12 +99,15 @@ class LocalJobs:
         for name, (job, fence) in self._attempts.active.items():
             self._reconciler.adopt(name, job, fence)
             self._unpacked.add(name)
-            self._spawn(self._supervise(name, fence, self._reattach(name, fence)))
+            self._spawn(self._supervise(name, fence, self._reattach(name, job, fence)))
 
-    async def _reattach(self, name: str, fence: int) -> None:
-        try:
-            watch = await self._engine.watch(name)
-        except MaxwellError:
+    async def _reattach(self, name: str, job: str, fence: int) -> None:
+        """Monitors an attempt that may have started. It is lost if the engine has no record."""
+        watch = None
+        with suppress(MaxwellError):
+            if await latest_pid(self._engine, name) != self._attempts.earlier_pid(job, fence):
+                watch = await self._engine.watch(name)
+        if watch is None:
             await self._clean_up(name, fence)
             self._reconciler.on_exited(name, fence, "", is_lost=True)
             return
@@ -171,6 +177,10 @@ class LocalJobs:
         work = _submission_decoder.decode(row.work)
         bid = (work.process or {}).get("bid_ppm")
         self._bids[name] = bid if isinstance(bid, int) else None
+        has_started = self._attempts.earlier_pid(row.id, fence) is not None
+        if has_started and row.state == "reserved" and row.vm_checkpoint is None:
+            await self._reattach(name, row.id, fence)
+            return
         try:
             if row.state == "running":
                 listing = await self._engine.request(
@@ -211,7 +221,7 @@ class LocalJobs:
         if error.code in _TRANSIENT_ERRORS:
             return True
         unstarted = {
-            j.id for j in self._reconciler.jobs.values() if j.state in ("waiting", "reserved")
+            j.id for j in self._reconciler.unsettled.values() if j.state in ("waiting", "reserved")
         }
         self._failing_since_s = {
             job: since_s for job, since_s in self._failing_since_s.items() if job in unstarted
@@ -222,7 +232,8 @@ class LocalJobs:
         if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
             return False
         available = {node.name for node in self._reconciler.nodes.values() if node.state == "up"}
-        return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
+        tried = {row.node, *row.refused}
+        return error.code == UNREACHABLE or (len(tried) < REFUSALS_MAX and bool(available - tried))
 
     async def _start_attempt(self, row: JobRow, work: api.Submission) -> ProcessWatch:
         """Fetches a job's files, starts its process and subscribes to the process's events."""
@@ -241,11 +252,13 @@ class LocalJobs:
             )
             self._unpacked.add(row.name)
             settings["folder"] = str(directory)
-        self._attempts.record_start(row.name, row.id, row.fence)
         parsed = self.parsed.get(row.id)
         if parsed is None or row.node != row.home or row.folder:
             parsed = await to_submit_request(replace(work, process=settings), self._uploads)
-        process = replace(parsed.processes[0], name=row.name, restart="never")
+        env = dict(parsed.processes[0].env) | {FENCE_VARIABLE: str(row.fence)}
+        process = replace(
+            parsed.processes[0], name=row.name, restart="never", env=tuple(sorted(env.items()))
+        )
         if row.vm is not None:
             process = replace(process, guest_folder=row.folder_at)
             if row.vm.urgency_millis is not None:
@@ -275,9 +288,20 @@ class LocalJobs:
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
         request = replace(request, restarts=row.restarts, attempts=attempt_history(row))
+        async with self._member.billing.funding(row):
+            return await self._submit(row, request)
+
+    async def _submit(self, row: JobRow, request: messages.Submit) -> ProcessWatch:
+        """Starts an attempt's process, but only once a crash can no longer hide that it did."""
+        earlier_pid = await latest_pid(self._engine, row.name)
+        try:
+            self._attempts.record_start(row.name, row.id, row.fence, earlier_pid)
+        except OSError as error:
+            message = f"failed to record the job's start: {error.strerror}"
+            raise NodeError(message, code=UNWRITABLE) from error
         if row.vm_checkpoint is not None:
             return await self._member.vms.resume(row.vm_checkpoint, request)
-        return await self._engine.submit(request)
+        return await submit_attempt(self._engine, request, earlier_pid)
 
     async def _monitor(self, name: str, fence: int, watch: ProcessWatch) -> None:
         """Waits for a job's process to exit, then saves its results, bills it and cleans up."""

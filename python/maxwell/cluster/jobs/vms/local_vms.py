@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.state_schema import VmCheckpoint
+from maxwell.cluster.jobs.engine_submission import latest_pid, submit_attempt
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.vms import checkpoint_store
 from maxwell.cluster.jobs.vms.backends import prepare_host
@@ -91,7 +92,8 @@ class LocalVms:
         assert row.vm is not None
         await prepare_host(row)
         if row.vm.image:
-            return (await self.images.fetch(row.vm.image)).digest
+            sources = self._member.files.sources_of(row)
+            return (await self.images.fetch(row.vm.image, sources)).digest
         digest = (await asyncio.to_thread(resolve_image, "")).digest
         self._member.reconciler.amend(row.name, row.id, vm_rows.set_image(digest))
         return digest
@@ -99,9 +101,11 @@ class LocalVms:
     async def resume(self, checkpoint: VmCheckpoint, request: messages.Submit) -> ProcessWatch:
         """Submits a process that continues from this node's copy of a checkpoint."""
         directory = self._engine_checkpoints / f"incoming-{checkpoint.id}"
+        earlier_pid = await latest_pid(self._engine, request.processes[0].name)
         await asyncio.to_thread(self.store.take, checkpoint.id, directory)
         try:
-            return await self._engine.submit(replace(request, checkpoint=str(directory)))
+            request = replace(request, checkpoint=str(directory))
+            return await submit_attempt(self._engine, request, earlier_pid)
         except MaxwellError as error:
             if self._engine.ended.is_set():
                 pass  # The VM may have run. The engine deletes the directory when it starts.
@@ -241,7 +245,7 @@ class LocalVms:
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (names and member.is_connected and member.reconciler.has_lease(member.now_ms())):
                 continue
-            rows = map(member.reconciler.with_local_state, member.jobs.values())
+            rows = map(member.reconciler.with_local_state, member.reconciler.unsettled.values())
             for name in stale_checkpoints(names, rows, member.name, incoming):
                 await asyncio.to_thread(self.store.remove, name)
 

@@ -1,0 +1,38 @@
+"""Submits an attempt to the local engine, so that an error means that it will not run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+
+UNWRITABLE: Final = "MX2007"
+
+
+async def latest_pid(engine: EngineClient, name: str) -> int:
+    """Returns the ID of the engine's latest process with a name, or 0."""
+    try:
+        listing = await engine.request(messages.GetProcess(name), messages.ProcessList)
+    except MaxwellError:
+        if engine.ended.is_set():
+            raise
+        return 0
+    return next((process.pid for process in listing.processes if process.name == name), 0)
+
+
+async def submit_attempt(
+    engine: EngineClient, request: messages.Submit, earlier_pid: int
+) -> ProcessWatch:
+    """Starts a process and watches it. `earlier_pid` is its name's `latest_pid` beforehand."""
+    name = request.processes[0].name
+    try:
+        return await engine.submit(request)
+    except MaxwellError as error:
+        if error.code != UNWRITABLE or await latest_pid(engine, name) in (0, earlier_pid):
+            raise
+    # The engine could not commit the process, but keeps it and runs it once the disk has space.
+    return await engine.watch(name)
