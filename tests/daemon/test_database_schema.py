@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "ceac9e2e8dfb698f",
+    2: "9b03faa39c129dc6",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 TABLE: Final = "usage"
 HOSTED_PREFIX: Final = "hosted:"
 """Followed by a node name, identifies the usage of jobs that were billed to that node."""
-MISSING_NODES_HEADER: Final = "Maxwell-Missing-Nodes"
-"""Response header that lists the cluster nodes whose usage is missing, separated by commas."""
 _MAX_CHAR: Final = "\U0010ffff"
 """Sorts after every character that an account name can contain."""
 

@@ -365,7 +365,9 @@ class Supply(msgspec.Struct, kw_only=True, frozen=True):
     commons_credits: int
     """Credits paid to the commons."""
     expired_credits: int
-    """Credits that expired unspent, plus payments for jobs that ran on other nodes."""
+    """Credits that expired unspent, paid for jobs on other nodes, or moved to another node."""
+    adopted_credits: int = 0
+    """Credits created for the balances that this node took over from other nodes."""
 
 
 class Moment(msgspec.Struct, kw_only=True, frozen=True):

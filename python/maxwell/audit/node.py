@@ -202,6 +202,7 @@ def _add_segment(state: AuditState, read: SegmentResult) -> None:
         b and MintSnapshot(b.minted, b.t_ns) for b in (read.first_snapshot, read.last_snapshot)
     ]
     what = f"segment {segment_name(read.number)}"
+    state.supply.adopt(read.adopted_credits)
     state.supply.add_segment(read.allowed, *counts, is_first=read.number == 1, what=what)
     is_complete = not (read.is_interrupted or (opening is not None and opening.gap))
     state.grants.add_segment(read.grants, read.held, is_complete=is_complete, what=what)

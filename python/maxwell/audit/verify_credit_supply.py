@@ -2,7 +2,8 @@
 
 On each start, the daemon logs its power cap and the total of all one-time funding so far (initial
 balances and `--budget`). The credits minted between two ledger snapshots must not exceed the
-increase in that total, plus the power cap multiplied by the elapsed time.
+increase in that total, plus the power cap multiplied by the elapsed time, plus the balances that
+the node logged as `adopted` from other nodes.
 """
 
 from __future__ import annotations
@@ -54,6 +55,12 @@ class SupplyAuditor:
     def __init__(self) -> None:
         self._allowed: MintLimits | None = None
         self._last: MintSnapshot | None = None
+        self._adopted_credits = 0
+        """Adopted credits that no snapshot has needed yet."""
+
+    def adopt(self, credits: int) -> None:
+        """Allows the minting of credits that were taken over from another node."""
+        self._adopted_credits += credits
 
     def add_segment(
         self,
@@ -98,6 +105,9 @@ class SupplyAuditor:
         power_pj = before.power_mw * _with_tolerance(restart_ns - start.t_ns)
         power_pj += allowed.power_mw * _with_tolerance(last.t_ns - restart_ns)
         minted_max = start.minted + allowed.credits - before.credits + power_pj // _PJ_PER_UJ
+        adopted = min(self._adopted_credits, max(0, last.minted - minted_max))
+        self._adopted_credits -= adopted
+        minted_max += adopted
         if last.minted > minted_max:
             raise BadReceipt(
                 f"{what}: {last.minted} credits were minted, but the limit is {minted_max}",

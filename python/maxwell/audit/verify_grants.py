@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
 
 CODE: Final = "MX1612"
-EVENTS: Final = frozenset({"granted", "grant_ended", "model_call"})
+EVENTS: Final = frozenset({"granted", "grant_ended", "grant_moved", "model_call"})
 
 
 class GrantUsage(msgspec.Struct):
@@ -39,6 +39,8 @@ class GrantUsage(msgspec.Struct):
     calls: int = 0
     is_late: bool = False
     """Whether usage was recorded after the grant closed."""
+    is_moved: bool = False
+    """Whether the grant came from or went to another node, whose records have further usage."""
 
     @property
     def spent(self) -> int:
@@ -83,6 +85,8 @@ def apply_event(grants: dict[str, GrantUsage], event: Event) -> str:
         if usage.granted is not None:
             return f"{grant} was created twice"
         usage.granted = event.integer("credits")
+    elif event.name == "grant_moved":
+        usage.is_moved, usage.left = True, None
     elif event.name == "grant_ended":
         if usage.left is not None:
             return f"{grant} was closed twice"
@@ -133,6 +137,8 @@ class GrantAuditor:
             usage.granted = (
                 usage.granted if segment_usage.granted is None else segment_usage.granted
             )
+            if segment_usage.is_moved:
+                self._incomplete.add(grant)
             usage.processes += segment_usage.processes
             usage.calls += segment_usage.calls
             self._check(grant, usage, segment_usage, running.get(grant, 0), what)

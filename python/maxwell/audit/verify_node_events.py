@@ -40,6 +40,7 @@ class SegmentEvents:
         lines: the number of events read.
         grant_events: the grant and model call events in the latest batch.
         allowed: the minting limits, if the daemon started in this segment.
+        adopted_credits: the credits taken over from other nodes in this segment.
     """
 
     def __init__(self, path: Path, what: str) -> None:
@@ -52,6 +53,7 @@ class SegmentEvents:
         self.lines = 0
         self.grant_events: list[Event] = []
         self.allowed: MintLimits | None = None
+        self.adopted_credits = 0
 
     def __enter__(self) -> Self:
         return self
@@ -92,6 +94,8 @@ class SegmentEvents:
                 self.grant_events.append(event)
             elif event.name == ALLOWED_EVENT:
                 self.allowed = read_mint_limits(event)
+            elif event.name == "adopted":
+                self.adopted_credits += event.integer("credits")
         self._digest.update(data)
         self.size += len(data)
         if len(data) < count:

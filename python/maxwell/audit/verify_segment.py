@@ -111,6 +111,7 @@ class SegmentResult(msgspec.Struct):
     overruns: dict[str, Amount] = {}
     """Limit overruns by process name."""
     allowed: MintLimits | None = None
+    adopted_credits: int = 0
     first_snapshot: LedgerSnapshot | None = None
     last_snapshot: LedgerSnapshot | None = None
     batches: int = 0
@@ -260,6 +261,7 @@ class SegmentVerifier(Verifier):
         self._events.read_to(batch_state, ended)
         result.has_checkpoint |= state.last == self._checkpoint_hash
         result.allowed = self._events.allowed
+        result.adopted_credits = self._events.adopted_credits
         add_exited_usage(result.grants, ended)
         for event in self._events.grant_events:
             add_overrun(result.overruns, event.text("process"), overrun_of(event))

@@ -13,9 +13,11 @@ from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
 from maxwell.cluster.http.nodes import NodeHandlers
+from maxwell.cluster.http.outages import OutageMiddleware
 from maxwell.cluster.http.peer_endpoints import PeerHandlers
 from maxwell.cluster.http.proxy import ProxyClient, ProxyServer
 from maxwell.cluster.http.usage import ClusterUsage
+from maxwell.cluster.ledger.replicator import LedgerReplicator
 from maxwell.cluster.member import Member
 from maxwell.daemon.http.app import App, ClusterService
 from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
@@ -45,6 +47,7 @@ def join(
         uploads: the upload store.
     """
     member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
+    member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms)
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
@@ -66,11 +69,20 @@ def join(
             *peers.routes,
             *handlers.peer_routes,
             *homes.peer_routes,
+            *accounts.peer_routes,
             *proxy.peer_routes,
             *proxied.peer_routes,
         ],
     )
-    app = route_by_credential(holder_app=holder_app, operator_app=operator_app)
+    app = route_by_credential(
+        holder_app=holder_app, operator_app=OutageMiddleware(operator_app, member)
+    )
     return ClusterService(
-        app, member.run(peer_app, batches=handlers.router.batches.run), forwarder.route_grant
+        app,
+        member.run(
+            peer_app,
+            batches=handlers.router.batches.run,
+            ledger=lambda: member.ledger.run(member.client),
+        ),
+        forwarder.route_grant,
     )

@@ -205,7 +205,10 @@ class Daemon:
             engine.announce()
             for text in startup.recovered.warnings:
                 engine.warn(text)
-            if self._cluster is not None:
+            if self._cluster is None:
+                dispatcher.ledgers.warn_if_replicated()
+            else:
+                dispatcher.ledgers.join()
                 dispatcher.rewards.enable_forwarding()
                 if engine.model_calls is not None and (name := self._cluster.get("name")):
                     engine.model_calls.tracing.node = str(name)
@@ -273,6 +276,7 @@ class Daemon:
                 next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
                 engine.end_epoch()
                 dispatcher.epoch()
+            dispatcher.ledgers.poll()
             if self._commit(persistent, dispatcher):
                 cells.flush()
                 # Waking the API process for each event of a batch would slow down short jobs.

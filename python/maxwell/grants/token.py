@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from base64 import urlsafe_b64decode
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
@@ -26,7 +26,7 @@ import msgspec
 from maxwell.errors import ConfigError, GrantError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Collection, Generator, Sequence
 
     from maxwell._native import Biscuit
     from maxwell.grants.datalog.decode import Program
@@ -198,6 +198,14 @@ def read_grant(text: str, mint: str | None = None) -> Grant:
         GrantError: MX1620 if the token is malformed, tampered with or from another issuer.
     """
     return Token(text, mint).grant
+
+
+def trusted_issuer(text: str, own: str, others: Collection[str]) -> str:
+    """Returns the key to verify a token with: its signer if that is in `others`, else `own`."""
+    with suppress(GrantError):
+        if others and (claimed := _issuer_of(text)) in others:
+            return claimed
+    return own
 
 
 def narrow(text: str, terms: Terms) -> str:

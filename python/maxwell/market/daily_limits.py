@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.market.grant_limits import without_withheld
 from maxwell.units import format_cost, format_daily_cost
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ class DailyLimits:
 
     Attributes:
         needs_commit: whether a limit has changed since the last `take_changes`.
+        withheld_microusd: the part of an adopted account's limit that its home node may use.
     """
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
@@ -50,6 +52,7 @@ class DailyLimits:
         """The part of each account's spending that this boot may still release."""
         self._changed: set[str] = set()
         self.needs_commit = False
+        self.withheld_microusd: dict[str, int] = {}
 
     def restore(self, rows: Mapping[str, DailySpend]) -> None:
         """Loads the state of a previous boot, whose open reservations count as spent."""
@@ -80,6 +83,13 @@ class DailyLimits:
                 row.day = today
             self._changed.add(account)
 
+    def put(self, account: str, row: DailySpend | None) -> None:
+        """Replaces or deletes an account's row, when a ledger moves between nodes."""
+        if row is None:
+            self.close(account)
+        else:
+            self._store(account, row)
+
     def close(self, account: str) -> None:
         """Forgets a closed account."""
         del self._reserved[account]
@@ -98,7 +108,8 @@ class DailyLimits:
     def remaining_microusd(self, account: str) -> int | None:
         """Returns what calls may still reserve today: None if unlimited, negative if exceeded."""
         limit = self.limit_microusd(account)
-        return None if limit is None else limit - self._current(account).spent_microusd
+        left = None if limit is None else limit - self._current(account).spent_microusd
+        return without_withheld(left, self.withheld_microusd.get(account, 0))
 
     def resets_at(self, account: str) -> datetime:
         """Returns when an account's spending next returns to zero."""

@@ -49,6 +49,8 @@ class Allowances:
     Attributes:
         changed: names of the allowances modified since the last `take_changes`.
         payers: maps each grant to the account that funded it.
+        withheld_uj: the part of an adopted grant's energy limit that its home may have used.
+        withheld_microusd: the same for its dollar limit.
     """
 
     def __init__(self) -> None:
@@ -57,6 +59,8 @@ class Allowances:
         """Maps each root grant to its own name and its sub-grants' names, in creation order."""
         self.changed: set[str] = set()
         self.payers: dict[str, str] = {}
+        self.withheld_uj: dict[str, int] = {}
+        self.withheld_microusd: dict[str, int] = {}
 
     def restore(self, rows: Mapping[str, Allowance]) -> None:
         """Replaces all allowances with those persisted by a previous boot."""
@@ -64,6 +68,11 @@ class Allowances:
         self._by_root = {}
         for name in self._by_name:
             self._by_root.setdefault(self.root_account(name), {})[name] = None
+
+    def update(self, rows: Mapping[str, Allowance | None]) -> None:
+        """Replaces or deletes allowances, when a ledger moves between nodes."""
+        self.restore({name: one for name, one in {**self._by_name, **rows}.items() if one})
+        self.changed.update(rows)
 
     def take_changes(self) -> dict[str, Allowance | None]:
         """Returns the allowances modified since the last call; None marks a deletion."""
@@ -178,18 +187,25 @@ class Allowances:
             return "has expired"
         return ""
 
-    def _min_remaining(self, account: str, left: Callable[[Allowance], int | None]) -> int | None:
+    def _min_remaining(
+        self, account: str, left: Callable[[Allowance], int | None], withheld: Mapping[str, int]
+    ) -> int | None:
         """Returns the smallest remaining amount across an allowance and its ancestors."""
         if account not in self._by_name:
             return None
-        found = (left(self._by_name[name]) for name in self.ancestry(account))
+        found = (
+            without_withheld(left(self._by_name[name]), withheld.get(name, 0))
+            for name in self.ancestry(account)
+        )
         return min((units for units in found if units is not None), default=None)
 
     # Energy.
 
     def remaining_uj(self, account: str) -> int | None:
         """Returns the energy still available in µJ, or None if the account is not a grant."""
-        return self._min_remaining(account, lambda one: _remaining(one.energy_uj, one.drawn_uj))
+        return self._min_remaining(
+            account, lambda one: _remaining(one.energy_uj, one.drawn_uj), self.withheld_uj
+        )
 
     def draw(self, account: str, credits: int) -> None:
         """Counts a withdrawal against the grant's limits. Call before moving the credits.
@@ -222,7 +238,9 @@ class Allowances:
     def remaining_microusd(self, account: str) -> int | None:
         """Returns the remaining model call budget in microdollars, or None if unlimited."""
         return self._min_remaining(
-            account, lambda one: _remaining(one.cost_microusd, one.spent_microusd)
+            account,
+            lambda one: _remaining(one.cost_microusd, one.spent_microusd),
+            self.withheld_microusd,
         )
 
     def reserve_cost(self, account: str, microusd: int) -> None:
@@ -243,6 +261,11 @@ class Allowances:
         for name in self.ancestry(account):
             self._by_name[name].spent_microusd -= microusd
             self.changed.add(name)
+
+
+def without_withheld(remaining: int | None, withheld: int) -> int | None:
+    """Reduces the rest of a limit, but does not make it negative."""
+    return None if remaining is None else min(remaining, max(0, remaining - withheld))
 
 
 def _remaining(limit: int | None, used: int) -> int | None:

@@ -11,6 +11,7 @@ posts the change since the previous call.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 
     from maxwell.market.double_entry import Entry
 
-MintLine: TypeAlias = Literal["opening", "budget", "power"]
+MintLine: TypeAlias = Literal["opening", "budget", "power", "adopted"]
 
 BASIC_INCOME_NUMERATOR: Final = 3
 BASIC_INCOME_DENOMINATOR: Final = 10
@@ -56,11 +57,13 @@ class Ledger:
     Attributes:
         grants: the limits and usage of grants and sub-grants.
         daily_limits: the accounts' daily limits on the cost of model calls.
+        withheld: the credits of adopted accounts and grants that their home node may have spent.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
         self.grants: Final = Allowances()
         self.daily_limits: Final = DailyLimits()
+        self.withheld: Final[Counter[str]] = Counter()
         self._book = BalanceBook(journal=journal)
         self._leases: dict[ProcessId, Lease] = {}
         self._promised: dict[str, int] = {}
@@ -74,7 +77,7 @@ class Ledger:
         Args:
             credits: a non-negative amount.
             line: the category: `opening` funds under a power cap, the `budget`, or an epoch's
-                `power` income.
+                `power` income, or balances `adopted` from another node.
         """
         self._book.mint(credits, kind=f"mint {line}")
         self._sums.minted = self._book.minted
@@ -127,6 +130,22 @@ class Ledger:
         """
         self._book.post(TREASURY, ("sponsor", name), credits, kind="fund sponsor")
 
+    def import_balances(self, balances: Mapping[str, int]) -> None:
+        """Sets the balances of accounts that move between nodes, and opens missing accounts.
+
+        A net increase is minted as `adopted`, and a net decrease expires.
+        """
+        for name in balances:
+            if self._book.get(("account", name)) is None:
+                self.open_account(name)
+        increase = sum(credits - self.held(name) for name, credits in balances.items())
+        self.mint(max(0, increase), line="adopted")
+        for name in balances:
+            self._book.post(("account", name), TREASURY, self.held(name), kind="move")
+        self._book.post(TREASURY, EXPIRED, max(0, -increase), kind="expire")
+        for name, credits in balances.items():
+            self.fund_account(name, credits)
+
     # Grants. A grant is an account, and its sub-grants are limits on that account's balance.
 
     def open_grant(self, name: str, payer: str, allowance: Allowance) -> None:
@@ -166,6 +185,8 @@ class Ledger:
         self._book.post(("account", name), ("account", payer), left, kind="grant returned")
         self._book.close(("account", name))
         self.grants.close(name)
+        if name in self.withheld:
+            self.withheld[payer] += self.withheld.pop(name)
         return left
 
     def _withdraw(self, account: str, target: Key, credits: int, *, kind: str) -> None:
@@ -224,9 +245,16 @@ class Ledger:
         Raises:
             LedgerError: MX1300 if the account does not exist.
         """
-        held = self._book.balance(("account", self.grants.root_account(name)))
+        root = self.grants.root_account(name)
+        held = self._book.balance(("account", root))
+        if root in self.withheld:
+            held = max(0, held - self.withheld[root])
         remaining = self.grants.remaining_uj(name)
         return held if remaining is None else min(held, remaining)
+
+    def held(self, name: str) -> int:
+        """Returns the credits in an account or root grant, whether or not they are available."""
+        return self._book.balance(("account", name))
 
     def has_daily_limit(self, account: str) -> bool:
         """Returns whether an account, or the account that funded a grant, has a daily limit."""

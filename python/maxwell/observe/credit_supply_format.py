@@ -19,6 +19,7 @@ def supply_lines(supply: Supply) -> list[str]:
         ("  opening", supply.opening_credits, "set by the operator"),
         ("  budget", supply.budget_credits, "set by the operator"),
         ("  power", supply.power_credits, cap),
+        ("  adopted", supply.adopted_credits, "taken over from other nodes"),
         ("now held in", None, ""),
         ("  accounts", supply.held_credits, ""),
         ("  grants", supply.granted_credits, ""),

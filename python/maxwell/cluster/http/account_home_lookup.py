@@ -1,21 +1,22 @@
-"""Finds the home node of an account or a grant: the node that holds its credits."""
+"""Finds the node that holds an account or a grant: its home node, or the node that took over."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import msgspec
 from starlette.routing import Route
 
 from maxwell.api import models as api
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
-from maxwell.daemon.http.grant_auth import issuer_key
+from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.rpc import messages
 from maxwell.errors import GrantError, MaxwellError, NodeError, choices_hint
-from maxwell.grants.token import PREFIX, grant_of, read_grant
+from maxwell.grants.token import PREFIX, grant_of, read_grant, trusted_issuer
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -29,10 +30,13 @@ if TYPE_CHECKING:
 CACHE_SIZE: Final = 10_000
 """Number of grants whose home node is cached."""
 _ISSUER_PATH: Final = "/v1/cluster/issuer"
+_ISSUERS_PATH: Final = "/v1/cluster/issuers"
 _GRANTS_PATH: Final = "/v1/cluster/grants"
 _RETRY_HINT: Final = "try again when the node is back; `maxwell node ls` shows its status"
 
 T = TypeVar("T")
+_Tenure: TypeAlias = tuple[int, tuple[str, ...]] | None
+"""A node's epoch and adopted homes. Grants move only when this changes."""
 
 
 def home_down_error(subject: str, node: str) -> NodeError:
@@ -52,6 +56,13 @@ def _incomplete_search_error(subject: str, nodes: Iterable[str]) -> NodeError:
     )
 
 
+def account_holders(member: Member) -> set[str]:
+    """Returns the members that are up, and those whose accounts no node has taken over yet."""
+    members = member.reconciler.members.values()
+    adopted = {home for node in members if node.is_up for home in node.adopted}
+    return {node.name for node in members if node.is_up or node.name not in adopted}
+
+
 class HomeNodes:
     """Looks up accounts and grants on this node and its peers."""
 
@@ -59,18 +70,22 @@ class HomeNodes:
         self._member = member
         self._engine = engine
         self._live_peers = PeerProcesses(member)
-        self._issuers: dict[str, tuple[int, str]] = {}
-        """Each peer's epoch, and the public key that it signed grants with in that epoch."""
-        self._grant_homes: dict[str, str] = {}
+        self._issuers: dict[str, tuple[_Tenure, list[str]]] = {}
+        """The public keys of the grants that each peer holds."""
+        self._grant_homes: dict[str, tuple[str, _Tenure]] = {}
         self.peer_routes: Final = [
             Route(_ISSUER_PATH, self._serve_issuer),
+            Route(_ISSUERS_PATH, self._serve_issuers),
             Route(f"{_GRANTS_PATH}/{{id}}", self._serve_has_grant),
         ]
 
     @property
     def _peers(self) -> set[str]:
-        """All other nodes, including those that are down but not those that were removed."""
-        return self._member.reconciler.members.keys() - {self._member.name}
+        return account_holders(self._member) - {self._member.name}
+
+    def _tenure(self, node: str) -> _Tenure:
+        row = self._member.reconciler.nodes.get(node)
+        return row and (row.epoch, row.adopted)
 
     async def query(
         self, path: str, kind: type[T], nodes: Iterable[str] | None = None
@@ -89,7 +104,9 @@ class HomeNodes:
         return {node: responses[node] for node in sorted(responses)}
 
     async def of_account(self, reference: str) -> tuple[str, str]:
-        """Resolves `NAME` or `NAME@NODE` to a node and a name. A local account takes precedence.
+        """Resolves `NAME` or `NAME@NODE` to its holder, and its name in the holder's ledger.
+
+        An account that was opened on this node takes precedence.
 
         Raises:
             NodeError: MX2002 if the account or node does not exist, MX2005 if several peers have
@@ -97,6 +114,9 @@ class HomeNodes:
         """
         name, separator, node = reference.partition("@")
         if separator:
+            holder = self._member.reconciler.holder_of(node)
+            if holder != node and node not in (self._member.name, *self._live_peers.nodes):
+                return holder, reference
             nodes = sorted({self._member.name, *self._peers})
             if node not in nodes:
                 raise NodeError(
@@ -111,7 +131,13 @@ class HomeNodes:
         if any(account.name == name for account in local.accounts):
             return self._member.name, name
         listed = await self.query(f"{api.API}/accounts", list[api.Account])
-        homes = [node for node, found in listed.items() if any(a.name == name for a in found)]
+        matches = {
+            account.name.partition("@")[2] or node: (node, account.name)
+            for node, found in {self._member.name: local.accounts, **listed}.items()
+            for account in found
+            if account.name.partition("@")[0] == name
+        }
+        homes = sorted(matches)
         if len(homes) > 1:
             raise NodeError(
                 f"account name {name!r} is ambiguous: it exists on nodes {', '.join(homes)}",
@@ -127,7 +153,7 @@ class HomeNodes:
                 hint=f"use {name}@{homes[0]} to select the account on node {homes[0]}",
             )
         if homes:
-            return homes[0], name
+            return matches[homes[0]]
         if unreachable:
             raise _incomplete_search_error(f"account {name!r}", unreachable)
         names = sorted({a.name for found in (local.accounts, *listed.values()) for a in found})
@@ -136,21 +162,20 @@ class HomeNodes:
         )
 
     async def of_token(self, token: str) -> str:
-        """Returns the node that issued a token.
+        """Returns the node that holds a token's grant.
 
         Raises:
             GrantError: MX1620 if no known node signed it.
             NodeError: MX2031 if its node may be down.
         """
         try:
-            grant = read_grant(token, issuer_key())
-        except GrantError as error:
+            grant = read_grant(token, issuer_key_for(token))
+        except GrantError:
             await self._refresh_issuers()
-            for key in {key for _, key in self._issuers.values()}:
-                with suppress(GrantError):
-                    grant = read_grant(token, key)
-                    break
-            else:
+            keys = {key for _, known in self._issuers.values() for key in known}
+            try:
+                grant = read_grant(token, trusted_issuer(token, issuer_key(), keys))
+            except GrantError as error:
                 if self._peers - self._issuers.keys():
                     error.hint = (
                         "the node that issued the grant may be down or run an older version; try "
@@ -168,51 +193,73 @@ class HomeNodes:
         Raises:
             NodeError: MX2031 if its node may be down.
         """
-        home = self._grant_homes.get(grant_id)
-        if home in self._member.reconciler.nodes.keys() - self._member.reconciler.members.keys():
-            home = None  # The node was removed.
-        if home is None and await self._has_grant(grant_id):
-            home = self._member.name
-        if home is None:
-            await self._refresh_issuers()
-            others = {node for node, (_, used) in self._issuers.items() if key not in (None, used)}
-            candidates = self._peers - others
-            found = await self.query(f"{_GRANTS_PATH}/{grant_id}", bool, candidates)
-            home = next((node for node, has_grant in found.items() if has_grant), None)
-            if home is None:
-                if unreachable := candidates - found.keys():
-                    raise _incomplete_search_error("grant", unreachable)
-                is_local = key in (None, issuer_key()) or not found
-                return self._member.name if is_local else min(found)
+        name = self._member.name
+        home, tenure = self._grant_homes.get(grant_id, ("", None))
+        if tenure != self._tenure(home) or not (home == name or home in self._peers):
+            if await self._has_grant(grant_id, is_active=True):
+                home = name
+            else:
+                return await self._search(grant_id, key)
         self.remember(grant_id, home)
-        if home not in (self._member.name, *self._live_peers.nodes):
+        if home not in (name, *self._live_peers.nodes):
             raise home_down_error("the grant", home)
         return home
 
+    async def _search(self, grant_id: str, key: str | None) -> str:
+        """Finds the peer on which a grant is active, or else a node that ran its jobs."""
+        await self._refresh_issuers()
+        others = {node for node, (_, keys) in self._issuers.items() if key not in (None, *keys)}
+        candidates, path = self._peers - others, f"{_GRANTS_PATH}/{grant_id}"
+        is_local = key in (None, issuer_key(), *ADOPTED_ISSUERS)
+        found = await self.query(f"{path}?active=1", bool, candidates)
+        if not any(found.values()):
+            if is_local and await self._has_grant(grant_id, is_active=False):
+                return self._member.name
+            found = await self.query(path, bool, found)
+        if home := next((node for node, has_grant in found.items() if has_grant), None):
+            self.remember(grant_id, home)
+            return home
+        if unreachable := candidates - found.keys():
+            raise _incomplete_search_error("grant", unreachable)
+        return self._member.name if is_local or not found else min(found)
+
     def remember(self, grant_id: str, node: str) -> None:
-        """Caches a grant's home node, which never changes."""
-        self._grant_homes[grant_id] = node
+        """Caches the node that holds a grant."""
+        self._grant_homes[grant_id] = node, self._tenure(node)
         if len(self._grant_homes) > CACHE_SIZE:
             del self._grant_homes[next(iter(self._grant_homes))]
 
     async def _refresh_issuers(self) -> None:
-        epochs = {name: row.epoch for name, row in self._member.reconciler.nodes.items()}
-        current = {node for node, (epoch, _) in self._issuers.items() if epoch == epochs.get(node)}
-        for node, key in (await self.query(_ISSUER_PATH, str, self._peers - current)).items():
-            self._issuers[node] = epochs[node], key
+        tenures = {node: self._tenure(node) for node in self._peers}
+        current = {node for node, (seen, _) in self._issuers.items() if seen == tenures.get(node)}
+        nodes, stale = self._member.reconciler.nodes, tenures.keys() - current
+        older = {node for node in stale if nodes[node].schema_max < QUEUE_SCHEMA}
+        found = {node: [key] for node, key in (await self.query(_ISSUER_PATH, str, older)).items()}
+        found |= await self.query(_ISSUERS_PATH, list[str], stale - older)
+        for node, keys in found.items():
+            self._issuers[node] = tenures[node], keys
 
-    async def _has_grant(self, grant_id: str) -> bool:
-        """Returns whether a grant is active on this node, or paid for a job in the history."""
-        if self._grant_homes.get(grant_id) == self._member.name:
+    async def _has_grant(self, grant_id: str, *, is_active: bool) -> bool:
+        """Returns whether a grant is active on this node or, unless `is_active`, has been."""
+        name = self._member.name
+        if self._grant_homes.get(grant_id) == (name, self._tenure(name)):
             return True
         active = await self._engine.request(messages.ListGrants(), messages.GrantList)
         if any(grant.id == grant_id for grant in active.grants):
             return True
+        if is_active:
+            return False
         listed = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
         return any(grant_of(process.account) == PREFIX + grant_id for process in listed.processes)
 
     async def _serve_issuer(self, _request: Request) -> Response:
         return json_response(issuer_key())
 
+    async def _serve_issuers(self, _request: Request) -> Response:
+        if not self._member.ledger.holds(self._member.name):  # The import may add keys.
+            raise home_down_error("the grant", self._member.name)
+        return json_response([issuer_key(), *ADOPTED_ISSUERS])
+
     async def _serve_has_grant(self, request: Request) -> Response:
-        return json_response(await self._has_grant(request.path_params["id"]))
+        is_active = "active" in request.query_params
+        return json_response(await self._has_grant(request.path_params["id"], is_active=is_active))

@@ -54,31 +54,65 @@ class AccountHandlers:
             for route in ROUTES
             if hasattr(self, route.name)
         ]
+        # Only the holder of an account has the rows of its jobs.
+        served = {"accounts": self._serve_accounts, "limit_account": self._serve_limit}
+        self.peer_routes: Final = [
+            Route(route.path, served[route.name], methods=[route.method])
+            for route in ROUTES
+            if route.name in served
+        ]
 
     async def accounts(self, _request: Request) -> Response:
         """Lists the accounts of all reachable nodes, as `NAME@NODE` where `NAME` is ambiguous."""
-        local = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+        here = self._member.name
         remote = await self._homes.query(f"{api.API}/accounts", list[api.Account])
-        counts = Counter(account.name for found in (local, *remote.values()) for account in found)
-        remote_jobs = Counter(
-            (row.home, row.account)
-            for row in self._member.jobs.values()
+        if not self._member.reconciler.is_upgraded:  # Every node still caches every row.
+            remote = {node: self._with_remote_jobs(node, found) for node, found in remote.items()}
+        by_home: dict[tuple[str, str], api.Account] = {}
+        for node, found in {
+            here: self._with_remote_jobs(here, await self._local()),
+            **remote,
+        }.items():
+            for account in found:
+                name, _, home = account.name.partition("@")
+                if home or (name, node) not in by_home:  # An adopter has the newer balance.
+                    by_home[name, home or node] = replace(account, node=node)
+        counts = Counter(name for name, _ in by_home)
+        return json_response(
+            [
+                replace(
+                    account, name=name if home == here or counts[name] == 1 else f"{name}@{home}"
+                )
+                for (name, home), account in by_home.items()
+            ]
+        )
+
+    async def _local(self) -> list[api.Account]:
+        return (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+
+    def _with_remote_jobs(self, node: str, accounts: list[api.Account]) -> list[api.Account]:
+        """Adds the jobs that run away from their home to the accounts' process counts."""
+        counts = Counter(
+            row.account if row.home == node else f"{row.account}@{row.home}"
+            for row in self._member.reconciler.unsettled.values()
             if row.state in ("reserved", "running") and row.node != row.home
         )
-        listed: list[api.Account] = []
-        for node, found in {self._member.name: local, **remote}.items():
-            for account in found:
-                is_unambiguous = node == self._member.name or counts[account.name] == 1
-                name = account.name if is_unambiguous else f"{account.name}@{node}"
-                processes = account.processes + remote_jobs[node, account.name]
-                listed.append(replace(account, name=name, node=node, processes=processes))
-        return json_response(listed)
+        return [replace(one, processes=one.processes + counts[one.name]) for one in accounts]
+
+    async def _serve_accounts(self, _request: Request) -> Response:
+        accounts = await self._local()
+        if self._member.reconciler.is_upgraded:
+            accounts = self._with_remote_jobs(self._member.name, accounts)
+        return json_response(accounts)
 
     async def open_account(self, request: Request) -> Response:
         """Opens an account on this node, or on the node given as `NAME@NODE`."""
         body, node = await read_json_body(request, api.NewAccount), self._member.name
         if "@" in body.name:
             node, body.name = await self._homes.of_account(body.name)
+            name, _, home = body.name.partition("@")
+            if home:
+                raise home_down_error(f"account {name!r}", home)
         opened = await self._apply(node, read_account(body), requests.open_account(body))
         return json_response(opened, 201)
 
@@ -94,11 +128,19 @@ class AccountHandlers:
 
     async def limit_account(self, request: Request) -> Response:
         """Sets or removes an account's daily limit on its home node."""
+        return await self._limit(
+            request, *await self._homes.of_account(request.path_params["name"])
+        )
+
+    async def _serve_limit(self, request: Request) -> Response:
+        return await self._limit(request, self._member.name, request.path_params["name"])
+
+    async def _limit(self, request: Request, node: str, name: str) -> Response:
         body = await read_json_body(request, api.AccountLimit)
-        node, name = await self._homes.of_account(request.path_params["name"])
         operation = messages.LimitAccount(name, read_daily_limit(body.spend_max))
         if operation.daily_microusd is not None:
-            check_can_limit(self._member, node, name)
+            account, _, home = name.partition("@")
+            check_can_limit(self._member, home or node, account)
         return json_response(
             await self._apply(node, operation, requests.limit_account(name, body.spend_max))
         )
@@ -148,11 +190,12 @@ class AccountHandlers:
             account = (await self._engine.request(local, messages.AccountList)).accounts[0]
         else:
             account = await self._forward(node, "the account", remote)
-        return replace(account, node=node)
+        return replace(account, name=account.name.partition("@")[0], node=node)
 
     async def _forward(self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
+        path = call.path.replace("%40", "@")  # The relay does not decode paths.
         try:
-            response = await self._member.relay.request(node, call.method, call.path, call.body)
+            response = await self._member.relay.request(node, call.method, path, call.body)
         except MaxwellError as error:
             if error.code == "MX2031":
                 raise home_down_error(subject, node) from error

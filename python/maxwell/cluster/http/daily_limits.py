@@ -19,7 +19,7 @@ def portable_commands(member: Member, home: str) -> list[JobRow]:
     """Returns the unfinished commands that `home` pays for and that another node may run."""
     return [
         row
-        for row in member.jobs.values()
+        for row in member.reconciler.unsettled.values()
         if row.home == home and row.state != "ended" and (row.folder or row.vm is not None)
     ]
 

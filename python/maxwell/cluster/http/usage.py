@@ -14,9 +14,12 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import HOSTED_PREFIX, MISSING_NODES_HEADER, AccountDay
+from maxwell.api.daily_usage import HOSTED_PREFIX, AccountDay
+from maxwell.api.missing_nodes import ALL_PEERS, MISSING_NODES_HEADER, join_names
+from maxwell.cluster.http.account_home_lookup import account_holders
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.reservations import HOLDER
 from maxwell.daemon.storage.usage import reporting_account
 from maxwell.errors import MaxwellError
 from maxwell.grants.token import PREFIX
@@ -48,10 +51,10 @@ class ClusterUsage:
         if date.fromisoformat(since) <= today <= date.fromisoformat(until):
             listing = await self._engine.request(messages.ListGrants(), messages.GrantList)
             grants = {PREFIX + grant.id: grant for grant in listing.grants}
-            for name in grants.keys() & {PREFIX + id_ for id_ in self._reservation_ids()}:
+            for name in (name for name, grant in grants.items() if grant.holder == HOLDER):
                 account = reporting_account(grants[name].account)
                 row = rows.setdefault((day, account), AccountDay(day=day, account=account))
-                row.reserved_credits += grants[name].energy_uj
+                row.reserved_credits += grants[name].left_uj
                 if account in grants:
                     row.holder, row.payer = grants[account].holder, grants[account].account
         return json_response([replace(rows[key], node=self._member.name) for key in sorted(rows)])
@@ -61,15 +64,16 @@ class ClusterUsage:
         query = dict(request.query_params)
         if query.pop("local", "") in ("1", "true"):
             return local
-        peers = sorted(self._member.reconciler.members.keys() - {self._member.name})
+        peers = sorted(account_holders(self._member) - {self._member.name})
         path = f"{request.url.path}?{urlencode(query)}"
         results = await asyncio.gather(*(self._fetch(node, path) for node in peers))
         rows = _decoder.decode(local.body) + [row for found in results for row in found or ()]
+        rows = _by_home(rows)
         rows.sort(key=lambda row: (row.day, row.account, row.node))
         response = json_response([r for r in rows if not r.account.startswith(HOSTED_PREFIX)])
         missing = [node for node, found in zip(peers, results, strict=True) if found is None]
         if missing or not self._member.is_connected:
-            response.headers[MISSING_NODES_HEADER] = ", ".join(missing) or "all peers"
+            response.headers[MISSING_NODES_HEADER] = join_names(missing) or ALL_PEERS
         return response
 
     async def _fetch(self, node: str, path: str) -> list[AccountDay] | None:
@@ -79,10 +83,14 @@ class ClusterUsage:
         except (MaxwellError, msgspec.DecodeError):
             return None
 
-    def _reservation_ids(self) -> set[str]:
-        ids: set[str] = set()
-        for job in self._member.jobs.values():
-            ids.update(job.grants)
-            for attempt in job.lives:
-                ids.update((attempt.grant, *(top_up.grant for top_up in attempt.gifts)))
-        return ids
+
+def _by_home(rows: list[AccountDay]) -> list[AccountDay]:
+    """Reports adopted accounts under their home node, in place of that node's older rows."""
+    found: dict[tuple[str, str, str], AccountDay] = {}
+    for row in rows:
+        account, payer = row.account.partition("@")[0], row.payer.partition("@")[0]
+        if home := (row.payer or row.account).partition("@")[2]:
+            found[row.day, account, home] = replace(row, account=account, payer=payer, node=home)
+        else:
+            found.setdefault((row.day, account, row.node), row)
+    return list(found.values())

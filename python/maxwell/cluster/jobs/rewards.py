@@ -127,9 +127,10 @@ class ClusterRewards:
 
     async def pay_job(self, request: rpc.VerifyResults) -> rpc.Verdicts:
         """Pays for the results of a job that was submitted here and runs on a peer."""
+        reconciler = self._member.reconciler
         for row in self._member.jobs.values():
-            if (row.id, row.home) == (request.job, self._member.name):
-                return await self._pay(request, row.account, 0)
+            if row.id == request.job and reconciler.holder_of(row.home) == self._member.name:
+                return await self._pay(request, reconciler.account_of(row), 0)
         raise NodeError("job not found on its home node", code="MX2002")
 
     async def _pay(self, request: rpc.VerifyResults, account: str, pid: int) -> rpc.Verdicts:
@@ -193,7 +194,8 @@ class ClusterRewards:
         while True:
             try:
                 if source.home:
-                    return await self._post(source.home, PAY_PATH, request)
+                    holder = self._member.reconciler.holder_of(source.home)
+                    return await self._post(holder, PAY_PATH, request)
                 return await self._pay(request, source.account, source.pid)
             except NodeError:
                 if time.monotonic() > deadline_s or self._engine.ended.is_set():

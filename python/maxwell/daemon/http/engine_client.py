@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.rpc.ledger_messages import LedgerChanged
 from maxwell.daemon.rpc.messages import (
     Checkpoint,
     ErrorResult,
@@ -26,12 +27,14 @@ from maxwell.daemon.rpc.messages import (
     Sampled,
     SetSampling,
     SubmitResult,
+    must_replicate,
 )
 from maxwell.daemon.rpc.reward_messages import ResultLines
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractAsyncContextManager
 
     from maxwell.api.models import Change, Process
     from maxwell.daemon.rpc.channel import RpcChannel
@@ -123,11 +126,15 @@ class EngineClient:
         on_change: receives every process lifecycle event.
         on_checkpoint: receives the usage that the cluster must store.
         on_result_lines: receives the output that the cluster must verify.
+        on_ledger_change: called when the cluster has changes to replicate.
+        replication: surrounds each request whose effect the cluster must store.
     """
 
     on_change: Callable[[Change], None] | None = None
     on_result_lines: Callable[[ResultLines], None] | None = None
     on_checkpoint: Callable[[Checkpoint], None] | None = None
+    on_ledger_change: Callable[[], None] | None = None
+    replication: Callable[[Operation], AbstractAsyncContextManager[None]] | None = None
 
     def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
         self._channel = channel
@@ -151,9 +158,13 @@ class EngineClient:
 
         Raises:
             MaxwellError: the engine rejected the request; carries the engine's error code.
-            NodeError: MX2000 if the engine stopped before responding.
+            NodeError: MX2000 if the engine stopped before responding, MX2030 if the cluster
+                could not store the change.
         """
-        return await self._request(operation, kind, lambda _: None)
+        if self.replication is None or not must_replicate(operation):
+            return await self._request(operation, kind, lambda _: None)
+        async with self.replication(operation):
+            return await self._request(operation, kind, lambda _: None)
 
     async def submit(self, operation: Submit) -> ProcessWatch:
         """Submits one named process and returns a watch that receives all of the process's events.
@@ -341,6 +352,9 @@ class EngineClient:
             case Checkpoint():
                 if self.on_checkpoint is not None:
                     self.on_checkpoint(message)
+            case LedgerChanged():
+                if self.on_ledger_change is not None:
+                    self.on_ledger_change()
             case Ready():
                 pass
 

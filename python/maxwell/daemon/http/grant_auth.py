@@ -40,6 +40,8 @@ REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 """The grant token of the current request; empty for the owner."""
 _IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 """Whether a grant is the client's only credential."""
+ADOPTED_ISSUERS: Final[list[str]] = []
+"""The public keys that signed the grants which this node has taken over."""
 _BEARER: Final = "bearer "
 _ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants", "vm")
 """API resources open to grant holders. The engine checks ownership within them."""
@@ -91,7 +93,7 @@ class GrantAuthMiddleware:
         from maxwell.grants.token import read_grant
 
         # Verify the signature here so that forged tokens cost the engine no time.
-        grant = read_grant(text, issuer_key())
+        grant = read_grant(text, issuer_key_for(text))
         REQUEST_GRANT.set(text)
         _IS_GRANT_ONLY.set(not self._owner_only)
         return partial(self._serve_unqualified, qualified_name("", grant.id).encode())
@@ -132,6 +134,13 @@ def issuer_key() -> str:
     from maxwell.grants.token import node_grant_issuer
 
     return node_grant_issuer().name
+
+
+def issuer_key_for(token: str) -> str:
+    """Returns the public key with which this node verifies a token."""
+    from maxwell.grants.token import trusted_issuer
+
+    return trusted_issuer(token, issuer_key(), ADOPTED_ISSUERS)
 
 
 def is_operator_with_grant() -> bool:

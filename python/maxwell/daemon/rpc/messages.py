@@ -20,10 +20,16 @@ from maxwell.config.schema import (
     RewardConfig,
     SponsorConfig,
 )
-from maxwell.daemon.rpc.batch_messages import ClusterBatches, ReservationOperation, Shares, SyncBatches
+from maxwell.daemon.rpc.batch_messages import (
+    ClusterBatches,
+    ReservationOperation,
+    Shares,
+    SyncBatches,
+)
+from maxwell.daemon.rpc.ledger_messages import LedgerChanged, LedgerOperation, Ledgers
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
-from maxwell.records.exit_causes import Cancellation, Cause
+from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 
 DEFAULT_ACCOUNT: Final = "default"
@@ -293,11 +299,25 @@ Operation: TypeAlias = (
     | ReservationOperation
     | GetUsage
     | RewardOperation
+    | LedgerOperation
     | GetSupply
     | GetNode
     | GetMetrics
     | SetSampling
 )
+
+
+def must_replicate(operation: Operation) -> bool:
+    """Returns whether a cluster must store a request's effect before it is acknowledged."""
+    match operation:
+        case Submit():
+            return bool(operation.cluster_job)
+        case Give():
+            return operation.is_account
+        case OpenAccount() | LimitAccount() | CloseAccount() | MakeGrant() | Revoke():
+            return True
+        case _:
+            return isinstance(operation, ReservationOperation | SyncBatches)
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
@@ -397,6 +417,7 @@ Result: TypeAlias = (
     | UsageResult
     | RewardList
     | Verdicts
+    | Ledgers
     | SupplyResult
     | NodeInfo
     | MetricsSnapshot
@@ -443,5 +464,12 @@ class Ready(msgspec.Struct, frozen=True, tag="ready"):
 
 
 EngineMessage: TypeAlias = (
-    RpcResponse | ProcessChanged | LogAppended | Sampled | ResultLines | Checkpoint | Ready
+    RpcResponse
+    | ProcessChanged
+    | LogAppended
+    | Sampled
+    | ResultLines
+    | Checkpoint
+    | LedgerChanged
+    | Ready
 )

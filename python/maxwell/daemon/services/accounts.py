@@ -6,6 +6,8 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.api import models as api
 from maxwell.api.models import Supply
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -44,8 +46,8 @@ class AccountManager:
         """Numeric IDs of closed accounts, reused because workers retain state for every ID."""
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
-            self._shares[name] = row.share_ppm if has_income else 0
-            if row.is_brought:
+            self._shares[name] = row.share_ppm if has_income and "@" not in name else 0
+            if row.is_brought and "@" not in name:
                 self._last_used_s[name] = self._checked_s
         if has_income:
             self._shares[DEFAULT_ACCOUNT] = PPM - sum(self._shares.values())
@@ -59,9 +61,40 @@ class AccountManager:
             )
         return name
 
+    def is_from_submission(self, name: str) -> bool:
+        """Returns whether a submission to this node opened an account."""
+        return name in self._last_used_s
+
+    def put(self, name: str, row: AccountRow | None) -> None:
+        """Registers an account that an import has opened in the ledger, or closes an empty one."""
+        if row is None:
+            self._free_numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
+            self._forget(name)
+            return
+        row, self._shares[name] = replace(row, number=self._new_number()), 0
+        if "@" not in name:  # An adopted account receives no income here.
+            row = replace(row, share_ppm=min(row.share_ppm, self._shares[DEFAULT_ACCOUNT]))
+            self._shares[name] = row.share_ppm
+            self._shares[DEFAULT_ACCOUNT] -= row.share_ppm
+            if row.is_brought:
+                self._last_used_s[name] = time.monotonic()
+        self._rows[name] = row
+        self._engine.economy.adopt_account(name, row.number)
+        self._engine.economy.set_shares(self._shares)
+
+    def _new_number(self) -> int:
+        return self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
+
     def require_funds(self, name: str, credits: int) -> None:
         """Raises `InsufficientEnergy` (MX1301) if the balance is below `credits`."""
         balance = self._engine.economy.ledger.balance(name)
+        if balance < credits <= balance + self._engine.economy.ledger.withheld[name]:
+            raise InsufficientEnergy(
+                f"insufficient funds: account {name!r} has {format_energy(balance)} available, but "
+                f"{format_energy(credits)} is required",
+                hint="the rest is withheld for its home node, which is down; start that node, or "
+                "retire it with `maxwell node rm`",
+            )
         if balance < credits:
             raise InsufficientEnergy(
                 f"insufficient funds: account {name!r} has {format_energy(balance)}, but "
@@ -81,7 +114,7 @@ class AccountManager:
         daily = self._engine.economy.ledger.daily_limits
         return api.Account(
             name=name,
-            balance_credits=self._engine.economy.ledger.balance(name),
+            balance_credits=self._engine.economy.ledger.held(name),
             share_ppm=self._shares[name],
             processes=sum(not entry.config.home_account for entry in active),
             daily_spend_max_microusd=daily.limit_microusd(name),
@@ -100,7 +133,10 @@ class AccountManager:
             InsufficientEnergy: MX1301 if the default account's balance is too low.
             NodeError: MX2002 if the account does not exist.
         """
-        self._engine.economy.ledger.move(DEFAULT_ACCOUNT, self.require(name), credits)
+        source = _default_of(self.require(name))
+        if source != DEFAULT_ACCOUNT:
+            self.require_funds(source, credits)
+        self._engine.economy.ledger.move(source, name, credits)
 
     def open(
         self,
@@ -139,9 +175,7 @@ class AccountManager:
             DEFAULT_ACCOUNT, escrows_uj + sum(account.funds_uj for account in accounts)
         )
         for account in accounts:
-            number = (
-                self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
-            )
+            number = self._new_number()
             economy.open_account(account.name, number)
             row = AccountRow(number, account.income_share_ppm, from_submission)
             self._rows[account.name] = row
@@ -209,7 +243,12 @@ class AccountManager:
         """
         record = self.record(self.require(name))
         why, hint = "", ""
-        if name == DEFAULT_ACCOUNT:
+        if self._engine.economy.ledger.withheld[name]:
+            why, hint = (
+                "its home node is down",
+                "start that node, or retire it with `maxwell node rm`",
+            )
+        elif name == _default_of(name):
             why, hint = "it pays for processes that specify no account", "specify another account"
         elif name in self._engine.economy.payers.values():
             why, hint = "it has active grants", "list them with `maxwell grant ls` and revoke them"
@@ -224,7 +263,10 @@ class AccountManager:
         return record
 
     def _close(self, name: str) -> None:
-        self._free_numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
+        self._free_numbers.append(self._engine.economy.close_account(name, _default_of(name)))
+        self._forget(name)
+
+    def _forget(self, name: str) -> None:
         self._shares[DEFAULT_ACCOUNT] += self._shares.pop(name)
         self._last_used_s.pop(name, None)
         del self._rows[name]
@@ -276,11 +318,17 @@ class AccountManager:
                 economy.ledger.expire(name, surplus)
 
 
+def _default_of(name: str) -> str:
+    """Returns the default account of an account's home. An adopted account is `NAME@HOME`."""
+    _, separator, home = name.partition("@")
+    return DEFAULT_ACCOUNT + separator + home
+
+
 def credit_supply(engine: AuctionEngine) -> Supply:
     """Returns the node's credit totals, as of the last charges recorded in the ledger."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
-    granted = sum(ledger.balance(name) for name in economy.payers)
+    granted = sum(ledger.balance(name) + ledger.withheld[name] for name in economy.payers)
     return Supply(
         opening_credits=ledger.minted("opening"),
         budget_credits=ledger.minted("budget"),
@@ -294,6 +342,7 @@ def credit_supply(engine: AuctionEngine) -> Supply:
         burned_credits=totals.burned,
         commons_credits=totals.commons,
         expired_credits=totals.expired,
+        adopted_credits=ledger.minted("adopted"),
     )
 
 

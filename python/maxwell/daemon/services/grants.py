@@ -36,6 +36,7 @@ from maxwell.grants.token import (
     narrow,
     node_grant_issuer,
     read_grant,
+    trusted_issuer,
 )
 from maxwell.market.grant_limits import Allowance
 
@@ -104,8 +105,13 @@ class GrantManager:
         usage.grants = self._active
         # aac8372 also recorded every settled reservation here, with an expiry of a year.
         self._revoked.keep_smallest(REVOKED_KEPT)
-        self._revoked_expiries: dict[str, int] = self._revoked.load()
-        """Original expiry time of each revoked grant, by ID."""
+        self._revocations: dict[str, tuple[str, int]] = {
+            key.partition("@")[0]: (key, expires_s)
+            for key, expires_s in self._revoked.load().items()
+        }
+        """The table key (`ID` or `ID@HOME`) and original expiry of each revoked grant, by ID."""
+        self.adopted_issuers: set[str] = set()
+        """The public keys that signed the grants of imported ledgers."""
         for name, row in self._active.items():
             engine.economy.payers[name] = row.payer
         self._mint: GrantIssuer | None = None
@@ -178,7 +184,7 @@ class GrantManager:
             NodeError: MX2002 if the ID is unknown.
         """
         if len(id_or_token) > ID_LENGTH_MAX:
-            grant = read_grant(id_or_token, self._own_mint().name)
+            grant = self._verified_token(id_or_token).grant
             self._register_sub_grants(grant)
             name = grant.accounts[-1]
             if holder is not None and holder.accounts[-1] not in grant.accounts[:-1]:
@@ -195,7 +201,8 @@ class GrantManager:
         self._ledger.grants.revoke(name)
         if name in self._active and not self._active[name].is_reservation:
             expires_s = self._ledger.grants[name].expires_s or 0
-            self._revoked_expiries[record.id] = self._revoked[record.id] = expires_s
+            _, separator, home = record.account.partition("@")
+            self.put_revoked(record.id + separator + home, expires_s)
         self._expire()
         return record
 
@@ -209,8 +216,7 @@ class GrantManager:
     def open(self, name: str, row: GrantRow, allowance: Allowance) -> None:
         """Moves the allowance's energy from the payer to a new grant."""
         self._ledger.open_grant(name, row.payer, allowance)
-        self.update(name, row)
-        self._engine.economy.payers[name] = row.payer
+        self.put(name, row)
         self._log_event("granted", name, row.payer, allowance.energy_uj or 0)
 
     def update(self, name: str, row: GrantRow) -> None:
@@ -220,6 +226,30 @@ class GrantManager:
     def close(self, name: str) -> None:
         """Refunds and deletes a grant that no process uses."""
         self._close(name, self._active[name])
+
+    # Operations for ledgers that move between nodes.
+
+    @property
+    def issuer(self) -> str:
+        """The public key with which this node signs grants."""
+        return self._own_mint().name
+
+    def put(self, name: str, row: GrantRow | None) -> None:
+        """Registers or forgets a grant without moving credits."""
+        if row is None:
+            del self._active[name], self._rows[name], self._engine.economy.payers[name]
+        else:
+            self.update(name, row)
+            self._engine.economy.payers[name] = row.payer
+
+    def put_revoked(self, key: str, expires_s: int | None) -> None:
+        """Records or forgets a revocation."""
+        id_ = key.partition("@")[0]
+        if expires_s is None:
+            self._revocations.pop(id_, None)
+            del self._revoked[key]
+        else:
+            self._revocations[id_], self._revoked[key] = (key, expires_s), expires_s
 
     # Operations for grant holders.
 
@@ -297,7 +327,7 @@ class GrantManager:
         """Validates a token and returns its grant, or raises `GrantError` (MX1620)."""
         token = self._verified_token(text)
         grant = token.grant
-        if grant.id in self._revoked_expiries:
+        if grant.id in self._revocations:
             raise GrantError("grant was revoked", hint="ask the issuer for a new grant")
         if grant.expires_s < self._time_of(grant):
             raise GrantError(
@@ -315,10 +345,11 @@ class GrantManager:
         return grant
 
     def _verified_token(self, text: str) -> Token:
-        """Parses a token and verifies this node's signature, caching the result."""
+        """Parses a token and verifies its signature, caching the result."""
         token = self._token_cache.get(text)
         if token is None:
-            token = self._token_cache[text] = Token(text, self._own_mint().name)
+            issuer = trusted_issuer(text, self.issuer, self.adopted_issuers)
+            token = self._token_cache[text] = Token(text, issuer)
             while len(self._token_cache) > TOKEN_CACHE_SIZE:
                 self._token_cache.popitem(last=False)
         return token
@@ -479,15 +510,15 @@ class GrantManager:
             ended = [name for name in ended if name not in used]
         for name in ended[:CLOSE_BATCH_MAX]:
             self._close(name, self._active[name])
-        for id_, expires_s in list(self._revoked_expiries.items()):
+        for key, expires_s in list(self._revocations.values()):
             if expires_s < now_s:
-                del self._revoked_expiries[id_], self._revoked[id_]
+                self.put_revoked(key, None)
 
     def _close(self, name: str, row: GrantRow) -> None:
         root = self._ledger.grants[name]
         if self._ledger.close_grant(name, row.payer) is None:
             return
-        del self._active[name], self._rows[name], self._engine.economy.payers[name]
+        self.put(name, None)
         # The refund may include credits that processes earned elsewhere; do not log those.
         issued_uj = (root.energy_uj or 0) - root.extended_uj
         self._log_event("grant_ended", name, row.payer, issued_uj - root.drawn_uj)

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.daily_usage import Used
-from maxwell.daemon.rpc import batch_messages, messages, reward_messages
+from maxwell.daemon.replication.service import LedgerService
+from maxwell.daemon.rpc import batch_messages, ledger_messages, messages, reward_messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.cluster_rewards import ClusterRewardService
@@ -100,6 +101,8 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ResumeVm,
         messages.SetReserved,
         messages.Replicated,
+        ledger_messages.ListHoldings,
+        ledger_messages.ConfirmLedgers,
     ),
 )
 """Request types that do not modify the state database."""
@@ -129,6 +132,7 @@ class RequestDispatcher:
 
     Attributes:
         batches: the node's batches.
+        ledgers: exports and imports ledgers for the cluster.
         rewards: verifies and pays results for the cluster.
         storage_error: the storage error that currently blocks writes, if any.
     """
@@ -174,10 +178,7 @@ class RequestDispatcher:
             usage=metrics.usage,
         )
         self._reservations = ReservationManager(
-            engine.economy.ledger,
-            self._grants,
-            self._accounts,
-            metrics.usage
+            engine.economy.ledger, self._grants, self._accounts, metrics.usage
         )
         self.batches: Final = BatchManager(
             engine,
@@ -202,6 +203,16 @@ class RequestDispatcher:
             release_name=self._exited.release_name,
             publish=self._publish_event,
             respond=self._respond,
+        )
+        self.ledgers: Final = LedgerService(
+            engine,
+            persistent,
+            Payers(self._accounts, self._sponsors, self._grants),
+            batches=self.batches,
+            usage=metrics.usage,
+            processes=lambda: self.processes,
+            kill=self._kill_without_restart,
+            publish=channel.put,
         )
         self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
@@ -351,6 +362,8 @@ class RequestDispatcher:
         """Handles a request. Returns None if the response is deferred."""
         try:
             refusal = self.storage_error or self._shutdown_error
+            if isinstance(request.operation, ledger_messages.ExportLedgers):
+                refusal = self.storage_error  # Jobs settle their charges during shutdown.
             if refusal is not None and not isinstance(request.operation, _READ_ONLY_REQUESTS):
                 raise refusal
             if request.grant:
@@ -399,6 +412,7 @@ class RequestDispatcher:
                 return self._rebid(operation)
             case messages.Lease(epoch=epoch, until_ms=until_ms):
                 self._engine.processes.lease(epoch, until_ms)
+                self.ledgers.lease = operation
                 return messages.Done()
             case messages.Renew(name=name, epoch=epoch):
                 self._engine.processes.set_lease_epoch(self._require_active(name), epoch)
@@ -425,7 +439,12 @@ class RequestDispatcher:
                 return messages.GrantList(self._grants.records())
             case messages.Revoke(grant=grant):
                 return messages.GrantList([self._grants.revoke(grant)])
-            case batch_messages.Reserve() | batch_messages.ExtendGrant() | batch_messages.Settle() | batch_messages.ListShares():
+            case (
+                batch_messages.Reserve()
+                | batch_messages.ExtendGrant()
+                | batch_messages.Settle()
+                | batch_messages.ListShares()
+            ):
                 return self._reservations.handle(operation)
             case messages.SetReserved(name=name, credits=credits):
                 return messages.ProcessList(self._set_reserved(name, credits))
@@ -442,6 +461,8 @@ class RequestDispatcher:
             case messages.WriteStdin():
                 return self._forward_stdin(number, operation)
             case _:
+                if isinstance(operation, ledger_messages.LedgerOperation):
+                    return self.ledgers.handle(operation)
                 return self.rewards.handle(operation)
 
     def _active_statuses(self, prefix: str = "") -> list[api.Process]:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.api.state_dir import DATABASE_FILE, FENCE_FILE, StateDirectory
+from maxwell.daemon.rpc.ledger_messages import OWN, Holding
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.restore_key_lookup import check_key
 from maxwell.daemon.storage.state import BootRecord
@@ -252,6 +253,10 @@ def _pass_fence(database: Path, fence: DatabaseVersion) -> tuple[str, str]:
         written_s = max(last.written_s, fence.written_s)
         rows[_ROW] = DatabaseVersion(boot, written_s, last_pid)
         boots[_ROW] = BootRecord(boot=boot, machine="", last_pid=last_pid)
+        # In a cluster, the replicas are newer than the backup.
+        holdings = store.table("holdings", Holding)
+        for home, holding in ({OWN: Holding()} | holdings.load()).items():
+            holdings[home] = msgspec.structs.replace(holding, is_restored=True)
         store.commit()
     return _format_time(last.written_s), _format_time(written_s)
 

@@ -91,11 +91,13 @@ class Table(Generic[K, T]):
         self.is_binding: Final = is_binding
         self._store = store
         self._name = name
-        self._encoder = msgspec.json.Encoder(enc_hook=_encode_path)
-        self._decoder = msgspec.json.Decoder(kind, dec_hook=_decode_path)
+        self._encoder = msgspec.json.Encoder(enc_hook=encode_path)
+        self._decoder = msgspec.json.Decoder(kind, dec_hook=decode_path)
         self._changed: dict[K, T] = {}
         self._dropped: set[K] = set()
         self._deleted_prefixes: list[str] = []
+        self.on_commit: Callable[[dict[K, T], set[K]], None] | None = None
+        """Receives the rows that a commit wrote, and the keys that it deleted before that."""
 
     def load(self) -> dict[K, T]:
         """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
@@ -149,6 +151,8 @@ class Table(Generic[K, T]):
 
     def clear_staged(self) -> None:
         """Clears the staged changes after a successful commit."""
+        if self.on_commit is not None:
+            self.on_commit(self._changed, self._dropped)
         self._changed.clear()
         self._dropped.clear()
         self._deleted_prefixes.clear()
@@ -377,7 +381,7 @@ def _mtime_s(path: Path) -> float:
         return 0.0
 
 
-def _encode_path(value: object) -> object:
+def encode_path(value: object) -> object:
     """Encodes a path as a string; a non-UTF-8 path becomes NUL followed by hex bytes."""
     text = str(value)
     try:
@@ -387,5 +391,6 @@ def _encode_path(value: object) -> object:
     return text
 
 
-def _decode_path(kind: type[Any], text: str) -> object:
+def decode_path(kind: type[Any], text: str) -> object:
+    """Reverses `encode_path`."""
     return kind(os.fsdecode(bytes.fromhex(text[1:])) if text.startswith("\0") else text)

@@ -17,6 +17,7 @@ import msgspec
 
 from maxwell.api.models import Process
 from maxwell.config.schema import ProcessConfig, RewardConfig
+from maxwell.daemon.rpc.ledger_messages import Holding
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
 from maxwell.daemon.storage.stored_clock import StoredClock
@@ -154,6 +155,8 @@ class PersistentState:
         sponsors: the rewards of each submission-created sponsor, by sponsor name.
         endowed: credits given to each sponsor in the node's configuration file, by name.
         processes: processes by number.
+        holdings: the version of each replicated ledger, by home.
+        adopted: the rows of imported ledgers that no other table stores, by `HOME/KEY`.
     """
 
     def __init__(self, store: Store, fence: RollbackFence) -> None:
@@ -179,6 +182,8 @@ class PersistentState:
         self.results: Final = store.table("results", str)
         self.ended: Final = store.table("ended", ExitedProcess)
         self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
+        self.holdings: Final = store.table("holdings", Holding, is_binding=True)
+        self.adopted: Final = store.table("adopted", bytes)
         self._written_s = 0.0
         self._needs_retry = False
 

@@ -74,7 +74,10 @@ class UsageTracker:
         assert retention_days > 0
         self._retention_days = retention_days
         self._clock = clock
-        self._days = store.table(TABLE, UsageRow)
+        self.days: Final = store.table(TABLE, UsageRow)
+        self.billed: Final = store.table("usage_billed", UsageRow)
+        """The part of `days` that came from other nodes' bills."""
+        self._billed = self.billed.load()
         self.grants: Mapping[str, GrantRow] = {}
         self._open = store.table(_OPEN_TABLE, Used)
         self._active_usage: dict[str, Used] = {}
@@ -83,7 +86,7 @@ class UsageTracker:
         """Usage already counted for each active process, by process number."""
         self._accounts: dict[str, set[str]] = {}
         """The accounts with recorded usage, by day."""
-        for key in self._days.load():
+        for key in self.days.load():
             day, account = split_usage_key(key)
             self._accounts.setdefault(day, set()).add(account)
         self.since_start: dict[str, Used] = {}
@@ -149,6 +152,41 @@ class UsageTracker:
         if any(used.counters):
             self._roll_over_day()
             self._add(reporting_account(account), used.counters)
+            key = usage_key(self.day, reporting_account(account))
+            billed = self.billed[key] = self._billed.setdefault(key, UsageRow())
+            billed.add(used.counters)
+
+    @property
+    def day(self) -> str:
+        """The date under which usage is recorded now."""
+        assert self._today is not None
+        return self._today.isoformat()
+
+    def active_credits(self, account: str) -> int:
+        """Returns the payments of an account's active processes that are already counted."""
+        return self._active_usage.get(account, Used()).paid_credits
+
+    def put(self, key: str, row: UsageRow | None) -> None:
+        """Replaces or deletes a row of `days`, when a ledger moves between nodes."""
+        day, account = split_usage_key(key)
+        accounts, rows = (
+            self._accounts.setdefault(day, set()),
+            self._rows if day == self.day else {},
+        )
+        if row is None:
+            accounts.discard(account)
+            rows.pop(account, None)
+            del self.days[key]
+        else:
+            accounts.add(account)
+            rows[account] = self.days[key] = row
+
+    def put_billed(self, key: str, row: UsageRow | None) -> None:
+        """Replaces or deletes a row of `billed`."""
+        if row is not None:
+            self._billed[key] = self.billed[key] = row
+        elif self._billed.pop(key, None) is not None:
+            del self.billed[key]
 
     def record_basic_income(self, processes: Iterable[ProcessEntry], credits: int) -> None:
         """Records `credits` of basic income for each account that pays for any of `processes`.
@@ -174,15 +212,14 @@ class UsageTracker:
 
     def _stage_row(self, account: str) -> UsageRow:
         """Returns an account's row for today, which the next commit writes."""
-        assert self._today is not None
-        day = self._today.isoformat()
+        day = self.day
         row = self._rows.get(account)
         if row is None:
             row = self._rows[account] = UsageRow()
             self._accounts.setdefault(day, set()).add(account)
         if (grant := self.grants.get(account)) is not None:
             row.holder, row.payer = grant.holder, grant.payer
-        self._days[usage_key(day, account)] = row
+        self.days[usage_key(day, account)] = row
         self.since_start.setdefault(account, Used())
         return row
 
@@ -203,7 +240,7 @@ class UsageTracker:
             del self.since_start[account]
         self._today, self._rows = today, {}
         if today.isoformat() in self._accounts:
-            rows = self._days.load().items()
+            rows = self.days.load().items()
             days = ((split_usage_key(key), row) for key, row in rows)
             self._rows = {account: row for (day, account), row in days if day == today.isoformat()}
         oldest = (today - timedelta(days=self._retention_days - 1)).isoformat()
@@ -216,7 +253,8 @@ class UsageTracker:
                 continue
             count -= len(self._accounts[day])
             for account in self._accounts.pop(day):
-                del self._days[usage_key(day, account)]
+                del self.days[usage_key(day, account)]
+                self.put_billed(usage_key(day, account), None)
 
 
 def reporting_account(account: str) -> str:

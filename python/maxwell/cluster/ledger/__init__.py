@@ -1,0 +1,1 @@
+"""Replicates ledgers to JetStream, and moves them between nodes."""

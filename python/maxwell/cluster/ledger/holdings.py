@@ -1,0 +1,151 @@
+"""Keeps the ledgers in this node's engine and their replicas in step. Calls must not overlap."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.cluster.jobs.error_boundary import log
+from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS
+from maxwell.daemon.rpc import ledger_messages as rpc
+from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
+
+if TYPE_CHECKING:
+    from maxwell.cluster.ledger.store import Head, LedgerStore
+    from maxwell.daemon.http.engine_client import EngineClient
+
+
+class Holdings:
+    """Claims, writes and releases ledgers.
+
+    Attributes:
+        store: set once NATS is connected.
+        held: the ledgers in the engine, by home.
+        heads: the heads that this node has written in `epoch`, by home.
+        epoch: this node's lease generation.
+        losses: counts the times that unreplicated changes may have been discarded.
+    """
+
+    store: LedgerStore
+
+    def __init__(self, name: str, engine: EngineClient) -> None:
+        self._name = name
+        self._engine = engine
+        self.held: dict[str, Holding] = {}
+        self.heads: dict[str, Head] = {}
+        self.epoch = 0
+        self.losses = 0
+
+    async def request(self, operation: rpc.LedgerOperation) -> dict[str, Rows]:
+        """Sends a request to the engine, and updates `held`."""
+        result = await self._engine.request(operation, rpc.Ledgers)
+        self.held = result.holdings
+        ADOPTED_ISSUERS[:] = result.issuers
+        return result.rows
+
+    def key_of(self, home: str) -> str:
+        """Returns the name under which a ledger is stored."""
+        return home or self.held[OWN].name or self._name
+
+    def is_current(self, home: str, head: Head) -> bool:
+        """Returns whether the engine's ledger has everything that the replica has."""
+        ours = self.held[home]
+        if not head.revision:
+            return True
+        if ours.is_restored or ours.lineage != head.lineage:
+            return False
+        if ours.term != head.term:
+            return ours.term > head.term  # NATS was rolled back.
+        is_ours = head.is_home if home == OWN else head.holder == self._name
+        return is_ours and ours.sequence >= head.version.sequence
+
+    async def resume(self, home: str, head: Head) -> None:
+        """Replaces a replica with a snapshot of the engine's ledger, which must be current."""
+        ours, key = self.held[home], self.key_of(home)
+        if home == OWN and key != self._name:  # The node was renamed.
+            await self._write(home, head, {}, is_snapshot=True)
+            await self.request(rpc.SetHolding(OWN, Holding()))
+            return
+        if not ours.term or ours.is_restored:
+            first = Holding(key, ours.lineage or secrets.token_hex(8), ours.term or 1)
+            await self.request(rpc.SetHolding(home, first))
+        await self.flush({home: head})
+
+    async def claim(self, home: str, head: Head) -> None:
+        """Fences a ledger's holder and imports the ledger. The holder must be down."""
+        key = self.key_of(home)
+        bases = head.bases | {head.term: head.version} if head.is_home else head.bases
+        rows = await self.store.read(key, head.version)
+        ours = self.held.get(home, Holding())
+        base: Rows | None = None
+        if not ours.is_restored:
+            if ours.lineage != head.lineage:
+                base = {}
+            elif ours.term in bases and bases[ours.term].sequence <= ours.sequence:
+                base = await self.store.read(key, bases[ours.term])
+        if (head.holder, head.epoch) != (self._name, self.epoch) or head.term == ours.term:
+            claimed = replace(self._signed(home, head), term=head.term + 1, bases=bases)
+            head = await self.store.commit(key, head, claimed)
+        holding = Holding(key, head.lineage, head.term, head.version.sequence)
+        self.losses += home == OWN
+        await self.request(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
+        if self.held.get(home) == holding:
+            log(f"took over the accounts of node {home}" if home else "took back its accounts")
+            await self.resume(home, head)
+
+    async def release(self, home: str) -> None:
+        """Hands an adopted ledger back, once the jobs that it pays for here have exited."""
+        rows = await self.request(rpc.DropLedger(home))
+        if home in self.held:
+            return
+        head = self.heads.pop(home)
+        try:
+            version = await self.store.snapshot(home, rows[home])
+            await self.store.commit(home, head, replace(head, holder="", version=version))
+        except BaseException:
+            self.losses += 1
+            raise
+        log(f"returned the accounts of node {home}")
+
+    async def discard(self, home: str) -> None:
+        """Removes an adopted ledger that is not current."""
+        self.losses += 1
+        await self.request(rpc.DropLedger(home))
+
+    async def flush(self, resumed: dict[str, Head] | None = None) -> None:
+        """Replicates the engine's changes, and snapshots of the `resumed` ledgers."""
+        snapshots = [home for home, head in self.heads.items() if head.version.needs_snapshot]
+        snapshots += resumed or ()
+        heads = self.heads | (resumed or {})
+        try:
+            rows = await self.request(rpc.ExportLedgers(snapshots))
+            for home in heads.keys() & rows.keys():
+                is_snapshot = home in snapshots
+                heads[home] = await self._write(
+                    home, heads[home], rows[home], is_snapshot=is_snapshot
+                )
+        except BaseException:
+            self.heads = {}  # The exported changes are gone, so every ledger needs a snapshot.
+            raise
+        self.heads = heads
+        await self.request(rpc.ConfirmLedgers(list(heads), self.epoch))
+
+    async def _write(self, home: str, head: Head, rows: Rows, *, is_snapshot: bool) -> Head:
+        ours, key = self.held[home], self.key_of(home)
+        if is_snapshot:
+            version = await self.store.snapshot(key, rows)
+        else:
+            version = await self.store.append(key, head.version, rows)
+        written = replace(
+            self._signed(home, head),
+            lineage=ours.lineage,
+            term=ours.term,
+            version=replace(version, sequence=ours.sequence, writer=self._name),
+            bases={} if home == OWN else head.bases,
+        )
+        return await self.store.commit(key, head, written)
+
+    def _signed(self, home: str, head: Head) -> Head:
+        return replace(head, holder=self._name, epoch=self.epoch, is_home=home == OWN)

@@ -1,0 +1,180 @@
+"""Runs ledger replication, and delays the responses that must survive the loss of this node."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import asynccontextmanager, suppress
+from contextvars import Context
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+from nats.errors import Error as NatsError
+
+from maxwell.cluster.jobs.error_boundary import log
+from maxwell.cluster.ledger.holdings import Holdings
+from maxwell.cluster.ledger.store import LedgerStore
+from maxwell.cluster.ledger.takeover import Takeover
+from maxwell.daemon.http.engine_client import engine_stopped_error
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.ledger_messages import OWN, ListHoldings
+from maxwell.errors import MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+
+    from maxwell.cluster.core.reconciler import Reconciler
+    from maxwell.cluster.transport.jetstream import Client
+    from maxwell.daemon.http.engine_client import EngineClient
+
+INTERVAL_S: Final = 0.5
+"""Interval between checks for takeovers and for changes that no request waits for."""
+RETRY_S: Final = 0.1
+REQUEST_TIMEOUT_S: Final = 15.0
+"""How long a request waits for NATS. This covers a failover between servers."""
+SWEEP_CHUNKS: Final = 32
+"""Maximum number of unused chunks deleted per interval."""
+_HINT: Final = "check that this node can reach NATS with `maxwell node ls`"
+
+
+class LedgerReplicator:
+    """Replicates the ledgers that this node holds, once every member supports it."""
+
+    def __init__(
+        self, reconciler: Reconciler, engine: EngineClient, now_ms: Callable[[], int]
+    ) -> None:
+        self._reconciler, self._engine, self._now_ms = reconciler, engine, now_ms
+        self._holdings = Holdings(reconciler.name, engine)
+        self._takeover = Takeover(reconciler, self._holdings)
+        self._wakeup = asyncio.Event()
+        self._progress = asyncio.Event()
+        self._requested = self._flushed = 0
+        """The number of the latest request for a flush, and of the latest that was met."""
+        self._is_changed = False
+        self._rebalanced_s = 0.0
+        engine.on_ledger_change = self._on_change
+        engine.replication = self._replicated
+
+    def holds(self, home: str) -> bool:
+        """Returns whether this node manages the accounts of `home`, which may be itself."""
+        holdings = self._holdings
+        home = OWN if home == self._reconciler.name else home
+        if not self._is_enabled:
+            return home == OWN and bool(holdings.held)
+        return home in holdings.heads and holdings.epoch == self._reconciler.epoch
+
+    @property
+    def _is_enabled(self) -> bool:
+        reconciler = self._reconciler
+        return any(holding.term for holding in self._holdings.held.values()) or (
+            reconciler.has_lease(self._now_ms()) and reconciler.is_upgraded
+        )
+
+    @property
+    def _is_verified(self) -> bool:
+        holdings = self._holdings
+        return (
+            holdings.heads.keys() == holdings.held.keys()
+            and holdings.epoch == self._reconciler.epoch
+            and self._reconciler.has_lease(self._now_ms())
+        )
+
+    def _on_change(self) -> None:
+        self._is_changed = True
+
+    async def run(self, client: Client) -> None:
+        """Replicates until the engine stops."""
+        self._holdings.store = LedgerStore(client)
+        try:
+            await self._loop()
+        finally:
+            self._notify()
+
+    def _notify(self) -> None:
+        self._progress.set()
+        self._progress = asyncio.Event()
+
+    async def _loop(self) -> None:
+        logged = ""
+        while not self._engine.ended.is_set():
+            self._wakeup.clear()
+            try:
+                await self._step()
+                logged = ""
+            except (NatsError, TimeoutError, MaxwellError) as error:
+                if logged != repr(error) and not self._engine.ended.is_set():
+                    logged = repr(error)
+                    log(f"failed to replicate the ledger: {str(error) or 'timeout'}; retrying")
+                await asyncio.sleep(INTERVAL_S)
+            self._advertise()
+            self._notify()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(INTERVAL_S if self._holdings.heads else RETRY_S):
+                    await self._wakeup.wait()
+
+    async def _step(self) -> None:
+        holdings, reconciler = self._holdings, self._reconciler
+        if not holdings.held:
+            await holdings.request(ListHoldings())
+        if not (reconciler.has_lease(self._now_ms()) and self._is_enabled):
+            return
+        if holdings.epoch != reconciler.epoch:
+            holdings.epoch, holdings.heads = reconciler.epoch, {}
+        await self._takeover.verify()
+        if holdings.heads and (self._is_changed or self._flushed < self._requested):
+            requested, self._is_changed = self._requested, False
+            await holdings.flush()
+            if self._is_verified:
+                self._flushed = requested
+        if time.monotonic() - self._rebalanced_s >= INTERVAL_S:
+            self._rebalanced_s = time.monotonic()
+            await holdings.store.sweep(SWEEP_CHUNKS)
+            await self._takeover.rebalance()
+
+    def _advertise(self) -> None:
+        reconciler, holdings = self._reconciler, self._holdings
+        known = {*reconciler.metrics.adopted, *holdings.heads}
+        adopted = tuple(sorted(home for home in holdings.held if home and home in known))
+        if adopted != reconciler.metrics.adopted:
+            reconciler.metrics = replace(reconciler.metrics, adopted=adopted)
+            reconciler.request_heartbeat()
+
+    @asynccontextmanager
+    async def _replicated(self, operation: messages.Operation) -> AsyncGenerator[None]:
+        """Surrounds an engine request whose effect must be replicated before it is acknowledged.
+
+        Raises:
+            NodeError: MX2030 if NATS is unavailable or another node has taken over the ledger.
+        """
+        if not self._holdings.held:  # The new context drops the caller's grant.
+            await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
+        # A revocation or a limit takes effect here even without NATS.
+        if self._is_enabled and not isinstance(operation, messages.Revoke | messages.LimitAccount):
+            refusal = "cannot change accounts while this node is out of contact with the cluster"
+            await self._wait(lambda: self._is_verified, refusal)
+        losses = self._holdings.losses
+        yield
+        if not self._is_enabled:
+            return
+        ticket = self._requested = self._requested + 1
+        unconfirmed = "the change was made on this node, but the cluster has not stored it yet"
+        await self._wait(lambda: self._flushed >= ticket, unconfirmed)
+        if self._holdings.losses != losses:
+            raise NodeError(
+                "the accounts moved between nodes during the request",
+                code="MX2030",
+                hint="check whether the change took effect, and repeat it if not",
+            )
+
+    async def _wait(self, is_done: Callable[[], bool], failure: str) -> None:
+        if is_done():
+            return
+        self._wakeup.set()
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                while not is_done():
+                    if self._engine.ended.is_set():
+                        raise engine_stopped_error()
+                    await self._progress.wait()
+        except TimeoutError:
+            raise NodeError(failure, code="MX2030", hint=_HINT) from None

@@ -1,0 +1,103 @@
+"""Decides which ledgers this node should hold."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.reconciler import Reconciler
+    from maxwell.cluster.ledger.holdings import Holdings
+    from maxwell.cluster.ledger.store import Head
+
+RESTART_S: Final = 30.0
+"""How long a node that shut down keeps its ledgers, so that a restart does not move them."""
+RECHECK_S: Final = 30.0
+"""Interval between searches for the ledger of a node that seems to have none."""
+
+
+class Takeover:
+    """Adopts the ledgers of the nodes that this node succeeds, and returns them."""
+
+    def __init__(self, reconciler: Reconciler, holdings: Holdings) -> None:
+        self._reconciler = reconciler
+        self._holdings = holdings
+        self._absent_since_s: dict[str, tuple[int, float]] = {}
+        self._next_check_s: dict[str, float] = {}
+
+    async def verify(self) -> None:
+        """Compares each ledger in the engine with its head, unless that was done in this epoch."""
+        holdings, name = self._holdings, self._reconciler.name
+        for home in sorted(holdings.held.keys() - holdings.heads.keys(), reverse=True):
+            head = await holdings.store.head(holdings.key_of(home))
+            if holdings.is_current(home, head):
+                # After a NATS rollback, the head may not show an adopter yet.
+                if home != OWN or self._reconciler.holder_of(name) == name:
+                    await holdings.resume(home, head)
+            elif home != OWN:
+                await holdings.discard(home)
+            elif head.is_home or self._is_vacant(head, grace_s=0) or self._has_forgotten(head):
+                await holdings.claim(OWN, head)
+
+    async def rebalance(self) -> None:
+        """Returns the ledgers of nodes that are back, and adopts those without a holder."""
+        holdings, reconciler = self._holdings, self._reconciler
+        nodes = reconciler.nodes
+        for home in holdings.heads.keys() - {OWN}:
+            ours = holdings.held[home]
+            if self._is_back(home):
+                await holdings.release(home)
+            elif home in nodes and nodes[home].is_removed and not ours.is_removed:
+                await holdings.request(SetHolding(home, replace(ours, is_removed=True)))
+        down = {home for n in nodes.values() if not n.is_up for home in (n.name, *n.adopted)}
+        for home in sorted(down - holdings.held.keys() - {reconciler.name}):
+            if (
+                time.monotonic() < self._next_check_s.get(home, 0)
+                or reconciler.successor_of(home) != reconciler.name
+                or reconciler.holder_of(home) not in (home, reconciler.name)
+                or self._is_back(home)
+            ):
+                continue
+            head = await holdings.store.head(home)
+            if not head.revision:
+                self._next_check_s[home] = time.monotonic() + RECHECK_S
+            elif self._is_vacant(head, grace_s=RESTART_S) or self._has_forgotten(head, home):
+                await holdings.claim(home, head)
+
+    def _is_back(self, home: str) -> bool:
+        """Returns whether a home's state directory is in the cluster, under any name."""
+        nodes = self._reconciler.nodes
+        return home in nodes and any(
+            node.is_up and node.id == nodes[home].id and node.schema_max >= QUEUE_SCHEMA
+            for node in nodes.values()
+        )
+
+    def _is_vacant(self, head: Head, *, grace_s: float) -> bool:
+        """Returns whether a ledger's holder has released it or has lost its lease."""
+        if head.holder in ("", self._reconciler.name):
+            return True
+        node = self._reconciler.nodes.get(head.holder)
+        if node is None:
+            return self._absent_s(head) >= RESTART_S
+        if node.is_up or node.epoch < head.epoch:
+            return False
+        return node.state == "fenced" or node.is_removed or self._absent_s(head) >= grace_s
+
+    def _has_forgotten(self, head: Head, home: str = OWN) -> bool:
+        """Returns whether an adopter is up without the ledger, as after the loss of its state."""
+        node = self._reconciler.nodes.get(head.holder)
+        if head.is_home or node is None or not node.is_up:
+            return False
+        return self._holdings.key_of(home) not in node.adopted and self._absent_s(head) >= RESTART_S
+
+    def _absent_s(self, head: Head) -> float:
+        """Returns the time since the holder of an unchanged head was first found absent."""
+        seen = self._absent_since_s.get(head.lineage)
+        if seen is None or seen[0] != head.revision:
+            seen = self._absent_since_s[head.lineage] = head.revision, time.monotonic()
+        return time.monotonic() - seen[1]

@@ -1,0 +1,1 @@
+"""Exports the ledger for replication, and imports the ledgers of nodes that are down."""

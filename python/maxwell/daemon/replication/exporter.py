@@ -1,0 +1,185 @@
+"""Converts committed rows of the state database to the rows of each home's `Replica`."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
+from maxwell.daemon.replication.replica import encode, replica_name
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.storage.process_status_views import process_status
+from maxwell.daemon.storage.state import balance_key
+from maxwell.daemon.storage.usage import reporting_account
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from maxwell.api.daily_usage import UsageRow
+    from maxwell.api.models import Process
+    from maxwell.daemon.rpc.ledger_messages import Rows
+    from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+    from maxwell.daemon.storage.database import Table
+    from maxwell.daemon.storage.state import AccountRow, GrantRow, PersistentState, ProcessRow
+    from maxwell.daemon.storage.usage import UsageTracker
+    from maxwell.engine.auction_engine import AuctionEngine
+
+_Row: TypeAlias = tuple[str, str, object] | None
+"""The home, key and value of a replicated row; None for a row that is not replicated."""
+
+
+class LedgerExporter:
+    """Exports snapshots, and the changes between them. Commit before each export.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        usage: the daily usage.
+        on_change: called after each commit that changes a replicated table.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        usage: UsageTracker,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._engine = engine
+        self._ledger = engine.economy.ledger
+        self._usage = usage
+        self._batches = persistent.batches
+        self._on_change = on_change
+        self._converters: dict[Table[Any, Any], Callable[[Any, Any], _Row]] = {
+            persistent.balances: self._balance,
+            persistent.accounts: self._account,
+            persistent.grants: self._grant,
+            persistent.allowances: partial(self._named, "allowances"),
+            persistent.revoked: partial(self._named, "revoked"),
+            persistent.daily_spend: partial(self._named, "daily"),
+            usage.days: partial(self._used, "usage"),
+            usage.billed: partial(self._used, "billed"),
+            persistent.batches: self._template,
+            persistent.batch_cursors: self._cursor,
+            persistent.batch_results: self._result,
+            persistent.processes: self._pinned,
+            persistent.adopted: _verbatim,
+        }
+        self._changed: dict[Table[Any, Any], dict[object, object]] = defaultdict(dict)
+        self._exported: dict[Table[Any, Any], dict[object, tuple[str, str]]] = defaultdict(dict)
+        """The home and key under which each row was exported, to export its deletion."""
+        self._leased: dict[tuple[str, str], bytes] = {}
+
+    def home_of(self, account: str) -> str:
+        """Returns the home of an account or grant in this node's ledger."""
+        return self._ledger.grants.payer_of(account).partition("@")[2]
+
+    def snapshot(self, home: str) -> Rows:
+        """Returns all rows of a home. The first call starts the tracking of changes."""
+        rows: dict[str, Rows] = defaultdict(dict)
+        for table in self._converters:
+            table.on_commit = partial(self._on_commit, table)
+            self._convert(table, table.load(), rows)
+        return rows[home] | {key: row for (of, key), row in self._leases().items() if of == home}
+
+    def take_changes(self) -> dict[str, Rows]:
+        """Returns the rows that changed since the last call, by home."""
+        rows: dict[str, Rows] = defaultdict(dict)
+        for table in self._converters:
+            changed = self._changed.pop(table, {})
+            for key in changed:
+                if exported := self._exported[table].pop(key, None):
+                    rows[exported[0]].setdefault(exported[1], b"")
+            self._convert(table, changed, rows)
+        before, self._leased = self._leased, self._leases()
+        for (home, key), _ in before.items() ^ self._leased.items():
+            rows[home][key] = self._leased.get((home, key), b"")
+        return dict(rows)
+
+    def _on_commit(
+        self, table: Table[Any, Any], changed: Mapping[Any, Any], dropped: Iterable[Any]
+    ) -> None:
+        pending = self._changed[table]
+        for key in dropped:
+            pending[key] = None
+            if key not in self._exported[table]:
+                del pending[key]
+        pending.update(changed)
+        self._on_change()
+
+    def _convert(
+        self, table: Table[Any, Any], stored: Mapping[Any, Any], rows: dict[str, Rows]
+    ) -> None:
+        for key, value in stored.items():
+            if value is not None and (row := self._converters[table](key, value)):
+                self._exported[table][key] = row[:2]
+                rows[row[0]][row[1]] = encode(row[2])
+
+    def _leases(self) -> dict[tuple[str, str], bytes]:
+        drawn: Counter[str] = Counter()
+        for entry in self._engine.processes.current.values():
+            if not entry.config.home_node and (lease := self._ledger.open_lease(entry.pid)):
+                drawn[reporting_account(lease.account)] += lease.leased - lease.given_back
+        return {
+            (self.home_of(account), f"leased/{replica_name(account)}"): encode(
+                (self._usage.day, max(0, credits - self._usage.active_credits(account)))
+            )
+            for account, credits in drawn.items()
+        }
+
+    def _named(self, field: str, account: str, value: object) -> _Row:
+        return self.home_of(account), f"{field}/{replica_name(account)}", value
+
+    def _balance(self, key: str, credits: int) -> _Row:
+        kind, name = balance_key(key)
+        return self._named("balances", str(name), credits) if kind == "account" else None
+
+    def _account(self, name: str, row: AccountRow) -> _Row:
+        return None if replica_name(name) == DEFAULT_ACCOUNT else self._named("accounts", name, row)
+
+    def _grant(self, name: str, row: GrantRow) -> _Row:
+        return self._named("grants", name, replace(row, payer=replica_name(row.payer)))
+
+    def _used(self, field: str, key: str, row: UsageRow) -> _Row:
+        account = split_usage_key(key)[1]
+        if account.startswith(HOSTED_PREFIX):
+            return None
+        home = self.home_of(row.payer or account)
+        return home, f"{field}/{replica_name(key)}", replace(row, payer=replica_name(row.payer))
+
+    def _template(self, _number: int, template: BatchTemplate) -> _Row:
+        config = template.config
+        public = replace(config, account=replica_name(config.account), env=(), guest_env=())
+        if not template.cluster_job:
+            public = replace(public, command=config.command[:1], args=())
+        home = self.home_of(config.account)
+        return home, f"batches/{config.name}", replace(template, config=public)
+
+    def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
+        home, key = self._exported[self._batches][number]
+        return home, f"cursors/{key.partition('/')[2]}", cursor
+
+    def _result(self, _number: int, status: Process) -> _Row:
+        public = replace(status, account=replica_name(status.account), node=msgspec.UNSET)
+        return status.node or self.home_of(status.account), f"results/{status.name}", public
+
+    def _pinned(self, _number: int, row: ProcessRow) -> _Row:
+        config = row.config
+        entry = self._engine.processes.by_name.get(config.name)
+        if entry is None or entry.epoch or config.batch:
+            return None
+        # The arguments of a pinned job stay on its node.
+        status = process_status(entry)
+        public = replace(
+            status, account=replica_name(config.account), what=status.what.split(" ")[0]
+        )
+        return self.home_of(config.account), f"pinned/{config.name}", public
+
+
+def _verbatim(key: str, value: bytes) -> _Row:
+    home, _, name = key.partition("/")
+    return home, name, msgspec.Raw(value)

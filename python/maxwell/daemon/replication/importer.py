@@ -1,0 +1,153 @@
+"""Writes a home's `Replica` into this node's ledger, or removes it.
+
+Credits that arrive are minted as `adopted`, and credits that leave expire, so every node's supply
+balances by itself. Adopted accounts receive no share of this node's income.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import split_usage_key, usage_key
+from maxwell.daemon.replication.replica import Replica, local_name
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.storage.batch_state import batch_status
+from maxwell.daemon.storage.state import AccountRow
+from maxwell.grants.token import grant_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.api.daily_usage import UsageRow
+    from maxwell.api.models import Process
+    from maxwell.daemon.services.accounts import AccountManager
+    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.storage.usage import UsageTracker
+    from maxwell.engine.auction_engine import AuctionEngine
+
+T = TypeVar("T")
+
+
+class LedgerImporter:
+    """Stages the changes that turn one version of a home's ledger into another."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        accounts: AccountManager,
+        grants: GrantManager,
+        batches: BatchManager,
+        usage: UsageTracker,
+    ) -> None:
+        self._engine = engine
+        self._accounts = accounts
+        self._grants = grants
+        self._batches = batches
+        self._usage = usage
+
+    def apply(self, home: str, old: Replica, new: Replica) -> None:
+        """Replaces the accounts, grants and usage in `old` with those in `new`."""
+        ledger, journal = self._engine.economy.ledger, self._engine.journal
+        now_ns, minted = self._engine.clock.elapsed_ns, ledger.minted("adopted")
+        balances = _changes(old.balances, new.balances)
+        ledger.import_balances({local_name(name, home): credits or 0 for name, credits in balances})
+        if credits := ledger.minted("adopted") - minted:
+            journal.event("adopted", now_ns, credits=credits)
+        for name in old.balances.keys() ^ new.balances.keys():
+            if not grant_of(name):
+                row = AccountRow(0, 0) if name == DEFAULT_ACCOUNT else new.accounts.get(name)
+                self._accounts.put(local_name(name, home), row if name in new.balances else None)
+            elif name not in new.balances:
+                ledger.close_account(name)
+        allowances = dict(_changes(old.allowances, new.allowances))
+        ledger.grants.update(allowances)
+        for name, grant in _changes(old.grants, new.grants):
+            self._grants.put(name, grant and replace(grant, payer=local_name(grant.payer, home)))
+        for name in {grant_of(name) for name in allowances}:
+            journal.event("grant_moved", now_ns, grant=name)
+        for id_, expires_s in _changes(old.revoked, new.revoked):
+            self._grants.put_revoked(local_name(id_, home), expires_s)
+        for name, daily in _changes(old.daily, new.daily):
+            ledger.daily_limits.put(local_name(name, home), daily)
+        for key, used in _changes(old.usage, new.usage):
+            self._usage.put(*_local_usage(key, used, home))
+        for key, used in _changes(old.billed, new.billed):
+            self._usage.put_billed(*_local_usage(key, used, home))
+
+    def apply_batches(
+        self, home: str, base: Replica, ours: Replica, theirs: Replica, *, source: str
+    ) -> None:
+        """Continues their portable batches, and reports the pinned work of `source` as lost."""
+        results = theirs.results | {
+            name: _lost(job, source) for name, job in _pinned(theirs).items()
+        }
+        # This node knows what became of its own pinned work.
+        known = {
+            (job.name, job.submitted_at)
+            for job in (*_pinned(base).values(), *base.results.values())
+        }
+        for name, status in results.items():
+            if (
+                name,
+                status.submitted_at,
+            ) not in known and name not in self._engine.processes.by_name:
+                account, node = local_name(status.account, home), home or msgspec.UNSET
+                self._batches.adopt_result(replace(status, account=account, node=node))
+        for name, template in ours.batches.items():
+            if template.cluster_job and base.batches.get(name) == template:
+                if theirs.batches.get(name) == template:
+                    cursor = theirs.cursors[name]
+                    cursor.cancellation = cursor.cancellation or ours.cursors[name].cancellation
+                elif self._batches.is_active(name):
+                    self._batches.drop(name)
+        for name, template in theirs.batches.items():
+            if template.cluster_job:
+                config = replace(template.config, account=local_name(template.config.account, home))
+                self._batches.adopt(replace(template, config=config), theirs.cursors[name])
+
+    def remove(self, home: str, ours: Replica) -> None:
+        """Removes a peer's ledger, with its batches and lost jobs."""
+        for name in (*ours.batches, *ours.results):
+            self._batches.drop(name)
+        self.apply(home, ours, Replica())
+
+
+def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, T | None]]:
+    return ((key, new.get(key)) for key in {**old, **new} if old.get(key) != new.get(key))
+
+
+def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageRow | None]:
+    day, account = split_usage_key(key)
+    if row is not None and grant_of(account):
+        row = replace(row, payer=local_name(row.payer, home))
+    return usage_key(day, local_name(account, home)), row
+
+
+def _pinned(replica: Replica) -> dict[str, Process]:
+    return replica.pinned | {
+        name: batch_status(0, template, replica.cursors[name])
+        for name, template in replica.batches.items()
+        if not template.cluster_job
+    }
+
+
+def _lost(status: Process, node: str) -> Process:
+    if batch := status.batch:
+        failed, cancelled = batch.failed + batch.active, batch.cancelled + batch.queued
+        status = replace(
+            status, batch=replace(batch, queued=0, active=0, failed=failed, cancelled=cancelled)
+        )
+    return replace(
+        status,
+        state="dead",
+        outcome="lost",
+        cause="node_lost",
+        reason=f"it was pinned to node {node}, which went down",
+        balance_credits=0,
+        power_mw=0,
+        bankrupt_in_ms=None,
+    )

@@ -1,0 +1,126 @@
+"""Combines the changes that a home and its adopter made after their last common version.
+
+Spending adds up. Reservations and bills are acknowledged only once they are replicated, so those
+that the home alone has recorded are undone: their senders repeat them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import UsageRow, split_usage_key
+from maxwell.daemon.replication.replica import Replica
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.services.reservations import HOLDER
+from maxwell.grants.token import PREFIX, grant_of
+from maxwell.market.daily_limits import DailySpend
+from maxwell.market.grant_limits import Allowance
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from maxwell.daemon.storage.state import GrantRow
+
+
+def merge(
+    base: Replica, ours: Replica, theirs: Replica, in_use: Collection[str] = ()
+) -> tuple[Replica, set[str]]:
+    """Returns the merged accounts, grants and usage, and the accounts that were overdrawn.
+
+    An overdraft is charged to a grant's payer and then to the default account. Accounts that are
+    `in_use` stay open.
+    """
+    if not base.balances:  # The ledgers are unrelated, so no bill was sent to both.
+        ours = replace(ours, billed={})
+    merged = Replica(revoked=ours.revoked | theirs.revoked, billed=theirs.billed)
+    _merge_grants(merged, base, ours, theirs)
+    needed = {*in_use, *(grant.payer for grant in merged.grants.values())}
+    for name, row in (theirs.accounts | ours.accounts).items():
+        is_open = name in ours.accounts and name in theirs.accounts
+        if is_open or name not in base.accounts or name in needed:
+            merged.accounts[name] = row
+    overdrawn = _merge_balances(merged, base, ours, theirs)
+    for name in (ours.daily.keys() | theirs.daily.keys()) & merged.balances.keys():
+        rows = (side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs))
+        merged.daily[name] = _merge_daily(*rows)
+    _merge_usage(merged, base, ours, theirs)
+    return merged, overdrawn
+
+
+def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:
+    """Also recognises the reservations of aac8372: grants that no job draws from."""
+    return row.holder == HOLDER and not ours.allowances.get(name, Allowance()).drawn_uj
+
+
+def _merge_grants(merged: Replica, base: Replica, ours: Replica, theirs: Replica) -> None:
+    for name, row in (ours.grants | theirs.grants).items():
+        if not _is_reservation(name, row, ours):
+            if name in ours.grants or name not in base.grants:
+                merged.grants[name] = row
+        elif name in theirs.grants:
+            merged.grants[name], merged.allowances[name] = row, theirs.allowances[name]
+            merged.revoked.pop(name.removeprefix(PREFIX), None)
+    for name, allowance in (ours.allowances | theirs.allowances).items():
+        if grant_of(name) not in merged.grants or name in merged.allowances:
+            continue
+        old, our = base.allowances.get(name, Allowance()), ours.allowances.get(name, Allowance())
+        their = theirs.allowances.get(name, old)
+        has_ended = name in base.grants and name not in theirs.grants
+        merged.allowances[name] = replace(
+            allowance,
+            drawn_uj=our.drawn_uj + max(0, their.drawn_uj - old.drawn_uj),
+            spent_microusd=our.spent_microusd + max(0, their.spent_microusd - old.spent_microusd),
+            is_revoked=our.is_revoked or their.is_revoked or has_ended,
+        )
+
+
+def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Replica) -> set[str]:
+    totals = Counter(ours.balances)
+    totals.update(theirs.balances)
+    totals.subtract(base.balances)
+    for key, row in ours.billed.items():
+        replicated = base.billed.get(key, UsageRow())
+        totals[split_usage_key(key)[1]] += row.paid_credits - replicated.paid_credits
+    overdrawn: set[str] = set()
+    for name, grant in (base.grants | ours.grants | theirs.grants).items():
+        total = totals.pop(name, 0)
+        if name in merged.grants:
+            merged.balances[name] = max(0, total)
+            if _is_reservation(name, grant, ours):
+                merged.balances[name] = theirs.balances[name]
+            elif total < 0:
+                overdrawn.add(name)
+        totals[grant.payer] += total - merged.balances.get(name, 0)
+    for name in merged.accounts:
+        merged.balances[name] = max(0, totals[name])
+        totals[name] -= merged.balances[name]
+        if totals[name]:
+            overdrawn.add(name)
+    merged.balances[DEFAULT_ACCOUNT] = max(0, totals.total())
+    if totals.total() < 0:
+        overdrawn.add(DEFAULT_ACCOUNT)
+    return overdrawn
+
+
+def _merge_daily(base: DailySpend, ours: DailySpend, theirs: DailySpend) -> DailySpend:
+    day = max(ours.day, theirs.day)
+    old, our, their = (row.spent_microusd * (row.day == day) for row in (base, ours, theirs))
+    latest = ours if theirs.limit_microusd == base.limit_microusd else theirs
+    return replace(latest, day=day, spent_microusd=our + max(0, their - old))
+
+
+def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica) -> None:
+    empty = UsageRow()
+    for key, labels in (ours.usage | theirs.usage).items():
+        old, old_bills = base.usage.get(key, empty), base.billed.get(key, empty)
+        row = replace(ours.usage.get(key, empty), holder=labels.holder, payer=labels.payer)
+        their_change = theirs.usage.get(key, old), old
+        for plus, minus in (their_change, (old_bills, ours.billed.get(key, old_bills))):
+            if plus != minus:
+                row.add(a - b for a, b in zip(plus.counters, minus.counters, strict=True))
+                row.basic_income_credits += plus.basic_income_credits - minus.basic_income_credits
+        if key in ours.usage or any(row.counters) or row.basic_income_credits:
+            merged.usage[key] = row

@@ -1,0 +1,78 @@
+"""Divides a ledger between a home that cannot reach the cluster and the node that adopts it.
+
+Both compute the shares from the last replicated version, so they agree without communicating.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.daemon.replication.replica import OfflineShare
+from maxwell.grants.token import grant_of
+
+if TYPE_CHECKING:
+    from maxwell.daemon.replication.replica import Replica
+
+PINNED_PERCENT: Final = 50
+"""The home's share of an account or grant that pays for a pinned job."""
+IDLE_PERCENT: Final = 10
+"""Its share of other accounts. It has none of other grants, which the adopter may revoke."""
+SHARE_FIELDS: Final = ("balances/", "grants/", "allowances/", "daily/", "pinned/", "batches/")
+"""The prefixes of the rows that the shares depend on."""
+
+
+class Floor(msgspec.Struct, frozen=True, array_like=True):
+    """The parts of a balance and its limits that an adopter may spend, and the home must leave."""
+
+    credits: int
+    limit_uj: int
+    limit_microusd: int
+    day: int
+    """The day to which an account's `limit_microusd` applies."""
+    later_microusd: int
+    """Replaces `limit_microusd` on later days."""
+
+
+def offline_shares(replica: Replica) -> dict[str, OfflineShare]:
+    """Returns the home's share of each account, grant and sub-grant of which it has one."""
+    used = [job.account for job in replica.pinned.values()]
+    used += [batch.config.account for batch in replica.batches.values() if not batch.cluster_job]
+    roots = {grant_of(account) or account for account in used}
+    shares: dict[str, OfflineShare] = {}
+    for name in replica.balances.keys() | replica.allowances.keys():
+        is_pinned = (grant_of(name) or name) in roots
+        if is_pinned or not grant_of(name):
+            percent = PINNED_PERCENT if is_pinned else IDLE_PERCENT
+            credits, uj, microusd = (left * percent // 100 for left in _remaining(replica, name))
+            payer = replica.grants[name].payer if name in replica.grants else ""
+            shares[name] = OfflineShare(credits, uj, microusd, payer)
+    return shares
+
+
+def floors(replica: Replica) -> dict[str, Floor]:
+    """Returns what remains of each entry of `offline_shares` without the home's share."""
+    found: dict[str, Floor] = {}
+    for name, share in offline_shares(replica).items():
+        credits, uj, microusd = _remaining(replica, name)
+        daily = replica.daily.get(name)
+        found[name] = Floor(
+            credits - share.credits,
+            uj - share.limit_uj,
+            microusd - share.limit_microusd,
+            daily.day if daily else 0,
+            (daily.limit_microusd or 0 if daily else microusd) - share.limit_microusd,
+        )
+    return found
+
+
+def _remaining(replica: Replica, name: str) -> tuple[int, int, int]:
+    """Returns a balance, and the rest of its energy and dollar limits, or 0 where it has none."""
+    uj = microusd = 0
+    if allowance := replica.allowances.get(name):
+        uj = (allowance.energy_uj or 0) - allowance.drawn_uj
+        microusd = (allowance.cost_microusd or 0) - allowance.spent_microusd
+    elif daily := replica.daily.get(name):
+        microusd = (daily.limit_microusd or 0) - daily.spent_microusd
+    return replica.balances.get(name, 0), max(0, uj), max(0, microusd)

@@ -1,0 +1,86 @@
+"""The replicated form of a home's ledger. Its account names carry no `@HOME` suffix."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.daily_usage import UsageRow, usage_key
+from maxwell.api.models import Process
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+from maxwell.daemon.storage.database import decode_path, encode_path
+from maxwell.daemon.storage.state import AccountRow, GrantRow
+from maxwell.grants.token import PREFIX
+from maxwell.market.daily_limits import DailySpend
+from maxwell.market.grant_limits import Allowance
+
+if TYPE_CHECKING:
+    from maxwell.daemon.rpc.ledger_messages import Rows
+
+encode: Final = msgspec.json.Encoder(enc_hook=encode_path).encode
+
+
+class OfflineShare(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a home may spend from an account or grant while it cannot reach the cluster."""
+
+    credits: int = 0
+    limit_uj: int = 0
+    """The part of a grant's energy limit."""
+    limit_microusd: int = 0
+    """The part of a grant's dollar limit, or of an account's daily limit."""
+    payer: str = ""
+    """The account that withholds `credits` once the grant has ended."""
+
+
+class Replica(msgspec.Struct):
+    """A ledger. Each entry is replicated as one row with the key `FIELD/KEY`."""
+
+    balances: dict[str, int] = {}
+    accounts: dict[str, AccountRow] = {}
+    grants: dict[str, GrantRow] = {}
+    allowances: dict[str, Allowance] = {}
+    revoked: dict[str, int] = {}
+    daily: dict[str, DailySpend] = {}
+    usage: dict[str, UsageRow] = {}
+    billed: dict[str, UsageRow] = {}
+    """The part of `usage` that came from other nodes' bills."""
+    leased: dict[str, tuple[str, int]] = {}
+    """Per account, the day and the credits that running jobs drew and `usage` does not count."""
+    batches: dict[str, BatchTemplate] = {}
+    cursors: dict[str, BatchCursor] = {}
+    results: dict[str, Process] = {}
+    """Finished batches, and the pinned jobs that were lost."""
+    pinned: dict[str, Process] = {}
+    issuers: dict[str, bool] = {}
+    """The public keys that signed the grants."""
+    shares: dict[str, OfflineShare] = {}
+    """What is withheld for the home; empty while the home holds the ledger."""
+
+    def charge_leases(self) -> None:
+        """Counts the credits that the holder's running jobs had drawn as paid."""
+        for account, (day, credits) in self.leased.items():
+            row = self.usage.setdefault(usage_key(day, account), UsageRow())
+            row.paid_credits += credits
+            if grant := self.grants.get(account):
+                row.holder, row.payer = grant.holder, grant.payer
+        self.leased = {}
+
+
+def decode_replica(rows: Rows) -> Replica:
+    """Decodes a ledger's rows."""
+    fields: dict[str, dict[str, msgspec.Raw]] = {}
+    for name, value in rows.items():
+        field, _, key = name.partition("/")
+        fields.setdefault(field, {})[key] = msgspec.Raw(value)
+    return msgspec.json.decode(encode(fields), type=Replica, dec_hook=decode_path)
+
+
+def local_name(account: str, home: str) -> str:
+    """Returns the name of a home's account in the holder's ledger. Grants keep their names."""
+    return f"{account}@{home}" if home and not account.startswith(PREFIX) else account
+
+
+def replica_name(account: str) -> str:
+    """Reverses `local_name`."""
+    return account.partition("@")[0]

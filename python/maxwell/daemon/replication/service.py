@@ -1,0 +1,240 @@
+"""Serves the requests with which `maxwell.cluster.ledger` replicates and moves ledgers."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.daemon.replication.exporter import LedgerExporter
+from maxwell.daemon.replication.importer import LedgerImporter
+from maxwell.daemon.replication.merge import merge
+from maxwell.daemon.replication.offline_guard import OfflineGuard
+from maxwell.daemon.replication.offline_shares import offline_shares
+from maxwell.daemon.replication.replica import decode_replica, encode, local_name
+from maxwell.daemon.rpc import ledger_messages as rpc
+from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
+from maxwell.engine.core.process_state import ExitStatus
+from maxwell.records.exit_causes import Cancellation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.messages import Lease
+    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.submissions import Payers
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.daemon.storage.usage import UsageTracker
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+
+STALL_S: Final = 2.0
+"""A node counts as offline once a change has waited this long for replication."""
+GUARD_INTERVAL_S: Final = 0.05
+"""Minimum interval between checks of an offline node's spending."""
+_MOVED: Final = ExitStatus("killed", "kill_requested", "its account moved to another node")
+_SPENT: Final = ExitStatus("bankrupt", "budget_exhausted", "its account was spent on another node")
+
+
+class LedgerService:
+    """Tracks which ledgers this node holds, and whether it may spend from them.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        payers: the node's accounts and grants.
+        batches: the node's batches.
+        usage: the daily usage.
+        processes: yields all batches and running, pending and compiling processes.
+        kill: terminates a process and prevents its restart.
+        publish: sends an event to the API process.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        payers: Payers,
+        *,
+        batches: BatchManager,
+        usage: UsageTracker,
+        processes: Callable[[], Iterable[ProcessConfig]],
+        kill: Callable[[ProcessEntry, ExitStatus], None],
+        publish: Callable[[rpc.LedgerChanged], None],
+    ) -> None:
+        self._engine, self._persistent, self._grants = engine, persistent, payers.grants
+        self._batches, self._processes = batches, processes
+        self._kill, self._publish = kill, publish
+        self._exporter = LedgerExporter(engine, persistent, usage, self._on_change)
+        self._importer = LedgerImporter(engine, payers.accounts, payers.grants, batches, usage)
+        self._guard = OfflineGuard(engine, persistent, payers.accounts)
+        self._holdings: dict[str, Holding] = {OWN: Holding()} | persistent.holdings.load()
+        self._extras: dict[str, Rows] = {}
+        """The imported rows that no other table stores, by home."""
+        for name, value in persistent.adopted.load().items():
+            home, _, key = name.partition("/")
+            self._extras.setdefault(home, {})[key] = value
+        self._apply_extras()
+        self.lease: Lease | None = None
+        self._confirmed = rpc.ConfirmLedgers([], 0)
+        self._changed_s: float | None = None
+        """The time of the oldest change that was not exported."""
+        self._exported_s: float | None = None
+        """The time of the oldest change that was exported but not confirmed."""
+        self._guarded_s = 0.0
+        self._is_member = False
+
+    def join(self) -> None:
+        """Starts to limit spending while offline. A node outside a cluster has no such limit."""
+        self._is_member = True
+        if (own := self._holdings[OWN]).term:
+            self._guard.start({} if own.is_restored else self._exporter.snapshot(OWN))
+
+    def warn_if_replicated(self) -> None:
+        """Warns a node that starts outside the cluster that holds a replica of its ledger."""
+        if self._holdings[OWN].term:
+            self._engine.warn(
+                "this node was in a cluster, which may have taken over its accounts; what it "
+                "spends now is deducted from them if it joins again"
+            )
+
+    def poll(self) -> None:
+        """Limits spending from the ledgers that another node may have taken over."""
+        if not self._is_member:
+            return
+        now_s, lease = time.monotonic(), self.lease
+        if now_s - self._guarded_s < GUARD_INTERVAL_S:
+            return
+        offline = {home for home, holding in self._holdings.items() if holding.term}
+        if (
+            lease is not None
+            and lease.epoch == self._confirmed.epoch
+            and time.clock_gettime(time.CLOCK_BOOTTIME) * 1_000 < lease.until_ms
+            and now_s - (self._exported_s or self._changed_s or now_s) < STALL_S
+        ):
+            offline.difference_update(self._confirmed.homes)
+        self._guard.enforce(offline)
+        if offline and self._engine.processes.current:
+            self._guarded_s = now_s
+
+    def handle(self, operation: rpc.LedgerOperation) -> rpc.Ledgers:
+        """Handles a request, or raises `NodeError` (MX2007) if the disk is full."""
+        rows: dict[str, Rows] = {}
+        match operation:
+            case rpc.ListHoldings():
+                pass
+            case rpc.SetHolding(home, holding):
+                self._hold(home, holding)
+                self._apply_extras()
+            case rpc.ExportLedgers(snapshots):
+                rows = self._export(snapshots)
+            case rpc.ConfirmLedgers(homes):
+                self._confirmed, self._exported_s = operation, None
+                if OWN in homes:
+                    self._guard.on_confirmed()
+            case rpc.ImportLedger():
+                self._import(operation)
+            case rpc.DropLedger(home):
+                rows = self._drop(home)
+        return rpc.Ledgers(self._holdings, rows, sorted(self._grants.adopted_issuers))
+
+    def _on_change(self) -> None:
+        if self._changed_s is None:
+            self._changed_s = time.monotonic()
+            self._publish(rpc.LedgerChanged())
+
+    def _hold(self, home: str, holding: Holding) -> None:
+        self._holdings[home] = self._persistent.holdings[home] = holding
+
+    def _snapshot(self, home: str) -> Rows:
+        self._persistent.commit_if_due(force=True)
+        return self._exporter.snapshot(home) | {f"issuers/{self._grants.issuer}": encode(True)}
+
+    def _export(self, snapshots: list[str]) -> dict[str, Rows]:
+        if self._changed_s is None and not snapshots:
+            return {}
+        for home in {*snapshots, *self._confirmed.homes} & self._holdings.keys():
+            holding = self._holdings[home]
+            self._hold(home, replace(holding, sequence=holding.sequence + 1))
+        self._persistent.commit_if_due(force=True)
+        rows = self._exporter.take_changes() | {home: self._snapshot(home) for home in snapshots}
+        self._exported_s, self._changed_s = self._exported_s or self._changed_s, None
+        if OWN in rows and OWN in (*snapshots, *self._confirmed.homes):
+            self._guard.on_export(rows[OWN], is_snapshot=OWN in snapshots)
+        return rows
+
+    def _import(self, request: rpc.ImportLedger) -> None:
+        home, root_of = request.home, self._engine.economy.ledger.grants.root_account
+        base = ours = decode_replica(self._snapshot(home))
+        theirs = decode_replica(request.rows)
+        theirs.charge_leases()
+        if request.base is not None:
+            base = decode_replica(request.base)
+            base.charge_leases()
+        merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
+        # Their jobs' unspent balances cover the overdraft.
+        if self._stop_jobs(lambda account: root_of(account) in overdrawn, _SPENT):
+            return
+        self._importer.apply(home, ours, merged)
+        self._importer.apply_batches(home, base, ours, theirs, source=request.source)
+        extras = {f"issuers/{key}": encode(True) for key in ours.issuers | theirs.issuers}
+        if home != OWN:
+            shares = theirs.shares or offline_shares(theirs)
+            extras |= {f"shares/{name}": encode(one) for name, one in shares.items()}
+        self._hold(home, request.holding)
+        self._set_extras(home, extras)
+
+    def _drop(self, home: str) -> dict[str, Rows]:
+        def is_paid_by_home(account: str) -> bool:
+            return self._exporter.home_of(account) == home
+
+        for template in self._batches.templates:
+            if is_paid_by_home(template.config.account):
+                cancellation = Cancellation("killed", _MOVED.reason or "", _MOVED.cause)
+                self._batches.cancel(template.config.name, cancellation)
+        if self._stop_jobs(is_paid_by_home, _MOVED) or any(
+            is_paid_by_home(job.account) for job in self._processes()
+        ):
+            return {}
+        rows = self._snapshot(home)
+        self._importer.remove(home, decode_replica(rows))
+        del self._holdings[home], self._persistent.holdings[home]
+        self._set_extras(home, {})
+        return {home: rows}
+
+    def _stop_jobs(self, selects: Callable[[str], bool], status: ExitStatus) -> bool:
+        """Kills the jobs of the selected accounts, and returns whether there were any."""
+        jobs = [e for e in self._engine.processes.current.values() if selects(e.config.account)]
+        for entry in jobs:
+            if entry.kill_status is None:
+                self._kill(entry, status)
+        return bool(jobs)
+
+    def _set_extras(self, home: str, rows: Rows) -> None:
+        for key in self._extras.pop(home, {}):
+            del self._persistent.adopted[f"{home}/{key}"]
+        for key, value in rows.items():
+            self._extras.setdefault(home, {})[key] = value
+            self._persistent.adopted[f"{home}/{key}"] = value
+        self._apply_extras()
+
+    def _apply_extras(self) -> None:
+        """Trusts the issuers of adopted grants, and withholds the homes' offline shares."""
+        ledger = self._engine.economy.ledger
+        grants, daily = ledger.grants, ledger.daily_limits.withheld_microusd
+        for withheld in (ledger.withheld, grants.withheld_uj, grants.withheld_microusd, daily):
+            withheld.clear()
+        self._grants.adopted_issuers.clear()
+        for home, rows in self._extras.items():
+            replica = decode_replica(rows)
+            self._grants.adopted_issuers.update(replica.issuers)
+            for name, share in () if self._holdings[home].is_removed else replica.shares.items():
+                if name in grants:
+                    ledger.withheld[name] = share.credits
+                    grants.withheld_uj[name] = share.limit_uj
+                    grants.withheld_microusd[name] = share.limit_microusd
+                else:
+                    ledger.withheld[local_name(share.payer or name, home)] += share.credits
+                    daily[local_name(name, home)] = share.limit_microusd
