@@ -83,6 +83,7 @@ def test_certificates_saved_as_utf16_are_copied_as_utf8(layout: Layout, tmp_path
     [
         ("ca_file", None, "does not exist"),
         ("ca_file", "text", "no valid PEM certificate"),
+        ("env_key_file", "text", "64 hexadecimal digits"),
         ("creds_file", "text", "no valid user NKey seed"),
         ("cert_file", "text", "failed to load the client certificate"),
         ("key_file", "text", "requires cert_file"),

@@ -20,6 +20,7 @@ import msgspec
 from nats.errors import Error as NatsError
 from starlette.routing import Route
 
+from maxwell.api.models import API
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
 from maxwell.errors import MaxwellError, NodeError
 
@@ -78,12 +79,15 @@ class _Envelope(msgspec.Struct, frozen=True, kw_only=True):
     """The client's grant token, or None for the operator."""
     files: tuple[str, ...]
     """Digests of files to download before serving the request."""
+    key_check: str = ""
+    """Set if the body is encrypted; see `EnvEncryption.key_check`."""
 
 
 class _BodyPipe:
     """Passes a request body between two tasks, with backpressure. An empty chunk ends the body."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_encrypted: bool = False) -> None:
+        self.is_encrypted: Final = is_encrypted
         self._chunks: asyncio.Queue[bytes] = asyncio.Queue(1)
         self.is_closed = False
         self.is_complete = False
@@ -139,6 +143,12 @@ class ProxyClient:
         """
 
         async def proxy(scope: Scope, receive: Receive, send: Send) -> None:
+            is_submission = (scope["method"], scope["path"]) == ("POST", f"{API}/processes")
+            try:
+                key_check = self._member.env.key_check() if is_submission else ""
+            except MaxwellError as refusal:
+                await error_response(refusal)(scope, receive, send)
+                return
             envelope = _Envelope(
                 source=self._member.name,
                 id=secrets.token_hex(16),
@@ -148,8 +158,9 @@ class ProxyClient:
                 length=dict(scope["headers"]).get(b"content-length") if body is None else None,
                 grant=grant,
                 files=files,
+                key_check=key_check,
             )
-            pipe = self._bodies[envelope.id] = _BodyPipe()
+            pipe = self._bodies[envelope.id] = _BodyPipe(is_encrypted=bool(key_check))
             upload = asyncio.create_task(_copy_request(receive, pipe, body))
             download = asyncio.create_task(self._copy_response(node, envelope, send, unreachable))
             try:
@@ -202,7 +213,10 @@ class ProxyClient:
         pipe = self._bodies.get(request.path_params["id"])
         if pipe is None:
             raise NodeError("the client has disconnected")
-        return ClosingStreamingResponse(pipe.stream(), "application/octet-stream", pipe.close)
+        chunks = pipe.stream()
+        if pipe.is_encrypted:
+            chunks = self._member.env.encrypt_stream(chunks)
+        return ClosingStreamingResponse(chunks, "application/octet-stream", pipe.close)
 
 
 async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | None) -> None:
@@ -276,7 +290,8 @@ class ProxyServer:
             "headers": headers,
         }
         try:
-            await self._member.files.fetch(envelope.files)
+            self._member.env.require_key(envelope.key_check)
+            await self._member.files.fetch(envelope.files, [envelope.source])
         except MaxwellError as error:
             app = error_response(error)
         with suppress(MaxwellError):  # The node is stopping; the client sees a truncated response.
@@ -284,9 +299,15 @@ class ProxyServer:
 
     async def _download_body(self, envelope: _Envelope, body: _BodyPipe) -> None:
         try:
+            self._member.env.require_key(envelope.key_check)
+        except MaxwellError:
+            return  # `_handle` responds with the error.
+        try:
             if envelope.method != "GET":
                 path = f"{PROXY_PATH}/{envelope.id}"
                 _, chunks = await self._member.relay.stream(envelope.source, path)
+                if envelope.key_check:
+                    chunks = self._member.env.decrypt_stream(chunks)
                 async for chunk in chunks:
                     await body.write(chunk)
             await body.write(b"")

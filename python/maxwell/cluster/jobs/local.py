@@ -195,7 +195,7 @@ class LocalJobs:
                 self._reconciler.on_exited(name, fence, "", is_lost=True)
                 return
             else:
-                watch = await self._start_attempt(row, work)
+                watch = await self._start_attempt(row, self._member.env.submission_of(row))
         except (MaxwellError, OSError) as cause:
             if not self._engine.ended.is_set():
                 error = as_job_error(cause)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.cluster.core.actions import MoveVm
-    from maxwell.cluster.core.state_cache import MoveFailure
+    from maxwell.cluster.core.attempts import MoveFailure
     from maxwell.cluster.core.state_schema import JobRow, VmJob
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
