@@ -1,0 +1,139 @@
+"""A node takes a queued job only when it has room, and nothing waits forever."""
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.simulation import Simulation
+from maxwell.cluster.core.capacity import ProcessLoad
+from maxwell.cluster.core.job_queue import STALL_MS
+from maxwell.cluster.core.membership import GROUP_SIZE
+from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
+
+GIB = 1 << 30
+
+
+class Quiet(Simulation):
+    """A reliable network with two cores and 4 GiB per node, and jobs that never exit."""
+
+    def __init__(self, nodes=2):
+        super().__init__(0, nodes=nodes, jobs=0)
+        self.loss_rate = self.rejection_rate = 0.0
+        for node in self.nodes:
+            node.core.metrics = replace(node.core.metrics, headroom_mw=9_000, memory_bytes=4 * GIB)
+        self.wait()
+
+    def job_duration_ms(self):
+        return 10**9
+
+    def wait(self, duration_ms=10_000):
+        self.run(self.now + duration_ms)
+
+    def add(self, *names, **fields):
+        home = self.nodes[0]
+        for name in names:
+            row = JobRow(name=name, id=name, home="n0", work="{}", grants=(*"abcd",), **fields)
+            self.send(home, home.core.submit(row, home.core.assignment.first_node(row)))
+        self.wait()
+
+    @property
+    def running(self):
+        return {name: node.name for node in self.nodes for name, _, _ in node.running()}
+
+    def finish(self, job, **how):
+        node = self.nodes[int(self.running[job][1:])]
+        fence = node.core.attempts[job].fence
+        node.processes[job, fence].has_ended = True
+        node.core.on_exited(job, fence, "exited", **how)
+        self.wait()
+
+
+@pytest.mark.parametrize(
+    ("needs", "per_node"),
+    [({}, 2), ({"cores": 2}, 1), ({"cores": 0}, 1), ({"memory_bytes": 3 * GIB}, 1)],
+)
+def test_job_waits_for_cores_and_memory(needs, per_node):
+    cluster = Quiet()
+    cluster.add(*"abcdef", **needs)
+    assert sorted(cluster.running.values()) == ["n0"] * per_node + ["n1"] * per_node
+    cluster.finish(min(cluster.running))
+    assert (len(cluster.running), len(cluster.started)) == (2 * per_node, 2 * per_node + 1)
+
+
+def test_large_job_goes_to_the_node_that_has_its_memory():
+    cluster = Quiet(3)
+    cluster.nodes[2].core.metrics = replace(cluster.nodes[2].core.metrics, memory_bytes=16 * GIB)
+    cluster.wait()
+    cluster.add("a", memory_bytes=8 * GIB)
+    cluster.add("larger-than-all", memory_bytes=64 * GIB)
+    assert cluster.running["a"] == "n2" != cluster.running["larger-than-all"]
+
+
+def test_sleeping_job_frees_its_core_and_a_pinned_process_takes_one():
+    cluster = Quiet(1)
+    core = cluster.nodes[0].core
+    loads = {"pinned": ProcessLoad(99, is_idle=False, memory_bytes=0)}
+    core.capacity.on_sample(loads, 4 * GIB)
+    cluster.add("a", "b")
+    assert [*cluster.running] == ["a"]
+    loads["a"] = ProcessLoad(core.attempts["a"].pid, is_idle=True, memory_bytes=0)
+    core.capacity.on_sample(loads, 4 * GIB)
+    cluster.wait()
+    assert [*cluster.running] == ["a", "b"]
+
+
+def test_endless_jobs_do_not_keep_others_out_of_the_auction():
+    cluster = Quiet(1)
+    cluster.add("a-1", "a-2", "a-3", batch="a")
+    cluster.add("patient")
+    cluster.add("urgent", is_urgent=True)
+    assert [*cluster.running] == ["a-1", "a-2", "urgent"]
+    cluster.wait(4 * STALL_MS)
+    assert [*cluster.running] == ["a-1", "a-2", "urgent", "patient"]
+
+
+@pytest.mark.parametrize("batch", ["", "j"])
+def test_retries_visit_other_nodes_first(batch):
+    cluster = Quiet(3)
+    cluster.add("j", restart="on-failure", retries=5, batch=batch)
+    for _ in range(3):
+        cluster.finish("j", has_failed=True)
+    nodes = [node for _, _, node, _ in cluster.started]
+    assert (sorted(nodes[:3]), nodes[3]) == (["n0", "n1", "n2"], nodes[0])
+
+
+def test_lost_queue_message_is_replaced():
+    cluster = Quiet(1)
+    cluster.add(*"abc")
+    assert len(cluster.queue) == 1
+    cluster.queue.clear()
+    cluster.finish("a")
+    assert [*cluster.running] == ["b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("change", "mode"),
+    [
+        ({}, "wait"),
+        ({"price_ppm": 2_000_000}, "poll"),
+        ({"heat": "warm"}, "poll"),
+        ({"heat": "distress"}, None),
+    ],
+)
+def test_cheap_and_cool_nodes_get_jobs_first(change, mode):
+    node = Quiet().nodes[0]
+    node.core.metrics = replace(node.core.metrics, **change)
+    assert node.core.queue.pull_mode(node.now) == mode
+
+
+def test_jobs_survive_the_loss_of_more_neighbours_than_a_node_watches():
+    cluster = Quiet(2 * GROUP_SIZE + 4)
+    cluster.add(*"abcdefgh", restart="lost")
+    lost, survivors = cluster.nodes[: GROUP_SIZE + 2], cluster.nodes[GROUP_SIZE + 2 :]
+    assert all(len(node.core.jobs) <= 2 for node in survivors)
+    for node in lost:
+        node.kill()
+    cluster.wait(3 * LEASE_MS)
+    assert sorted(cluster.running) == [*"abcdefgh"]
+    assert all(
+        node.core.membership.ring.up == sorted(n.name for n in survivors) for node in survivors
+    )
