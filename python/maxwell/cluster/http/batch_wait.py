@@ -53,7 +53,7 @@ async def wait_through_takeover(
 
 def _is_interrupted(body: bytes) -> bool:
     status = msgspec.json.decode(body, type=api.Process) if body else None
-    if status is None or status.batch is None:
+    if status is None or not status.batch:
         return False
     return status.cause == "node_lost" and bool(status.batch.queued or status.batch.active)
 
@@ -61,7 +61,7 @@ def _is_interrupted(body: bytes) -> bool:
 def _identity(body: bytes) -> tuple[str, bool]:
     """Distinguishes a batch from other processes that have had its name."""
     status = msgspec.json.decode(body, type=api.Process)
-    return status.submitted_at, status.batch is None
+    return status.submitted_at, bool(status.batch)
 
 
 async def _read(response: Response) -> bytes:

@@ -15,11 +15,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import name_taken_error, process_of, with_cost
+from maxwell.cluster.core.job_status import is_delivering, process_of, with_cost, with_delivery
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
-from maxwell.cluster.jobs.file_transfer import digests_of
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatches, SyncBatches
@@ -47,10 +46,6 @@ WINDOW_MAX: Final = 512
 SHARES_AHEAD_MAX: Final = 2_000
 """The number of attempts that all batches together may reserve ahead."""
 FUNDS_RETRIES_PER_S: Final = 50
-COPY_INTERVAL_S: Final = 30.0
-"""Interval at which the next holder is asked to keep the batches' files."""
-COPY_WAIT_S: Final = 5.0
-"""How long a submission waits for the first copy."""
 _TRANSIENT_CODES: Final = ("MX2000", "MX2007", "MX2030", "MX2031", "MX2034")
 """The node is stopping, the cluster is unreachable, or storage is full."""
 
@@ -80,6 +75,7 @@ class BatchSubmitter:
         """The batches that may have room for more rows."""
         self._window = WINDOW_MIN
         """The number of waiting rows for each batch."""
+        self._epoch = 0
         self._polled_ms = 0
         self._underfunded = 0
         self._needs_sync = False
@@ -96,22 +92,18 @@ class BatchSubmitter:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
         try:
-            names = (await self._engine.request(request, messages.SubmitResult)).names
+            return (await self._engine.request(request, messages.SubmitResult)).names
         finally:
             self._needs_sync = True
             self._wakeup.set()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._copy_files([template]), COPY_WAIT_S)
-        return names
 
     async def run(self) -> None:
         """Reports exited jobs to the engine and submits the next jobs, until cancelled."""
-        copying = asyncio.create_task(self._keep_copies())
         try:
             while True:
                 self._wakeup.clear()
                 try:
-                    await self.step()
+                    await self._step()
                 except MaxwellError:  # The disk is full, NATS is down or the node is stopping.
                     self._homes = set()
                     await asyncio.sleep(POLL_INTERVAL_S)
@@ -119,34 +111,21 @@ class BatchSubmitter:
                     async with asyncio.timeout(POLL_INTERVAL_S):
                         await self._wakeup.wait()
         finally:
-            copying.cancel()
             self._homes = set()
             for batch in list(self._batches.values()):
                 self._drop(batch)
 
-    async def _keep_copies(self) -> None:
-        while True:
-            await asyncio.sleep(COPY_INTERVAL_S)
-            await self._copy_files(self._member.files.batch_templates)
-
-    async def _copy_files(self, templates: list[JobRow]) -> None:
-        """Keeps the files of queued jobs here and on the node that would take the batches over."""
-        member = self._member
-        for digest in {digest for template in templates for digest in digests_of(template)}:
-            with suppress(MaxwellError, OSError):  # The next round retries.
-                await member.files.fetch([digest])
-                if successor := member.reconciler.successor_of(member.name):
-                    await member.files.replicate_to(successor, [digest])
-
     # Synchronisation with the engine.
 
-    async def step(self) -> None:
+    async def _step(self) -> None:
         """Counts the jobs that have exited and takes new indexes, in one transaction."""
         member = self._member
         homes = member.billing.homes
-        if is_full := homes != self._homes:
+        if self._epoch != member.reconciler.epoch:  # Another node may have held them meanwhile.
+            self._epoch, self._homes = member.reconciler.epoch, set()
+        if is_full := not homes or homes != self._homes:
             self._homes &= homes
-            member.billing.shares.keep_only(homes)
+            member.billing.shares.keep_only(self._homes)
             for batch in [b for b in self._batches.values() if b.template.home not in homes]:
                 self._drop(batch)
         if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000 and self._batches:
@@ -270,7 +249,8 @@ class BatchSubmitter:
             self._changed.add(batch)
             self._wakeup.set()
         if self._is_over(row):
-            self._exit(job, with_cost(process_of(row), row.previous_cost))
+            status = with_delivery(process_of(row), row, self._locator.is_up)
+            self._exit(job, with_cost(status, row.previous_cost))
         elif (
             batch.kill_reason is not None
             and job.task is None
@@ -309,7 +289,7 @@ class BatchSubmitter:
             return row.restart == "never" and self._locator.is_lost(row)
         if any(attempt.used or is_up(attempt.node) for attempt in row.lives):
             return False
-        return not (row.folder_at and is_up(row.node) and is_up(row.directory_node))
+        return not is_delivering(row, is_up)
 
     def _stored(self, job: BatchJob) -> JobRow | None:
         row = self._member.jobs.get(job.name)
@@ -340,15 +320,11 @@ class BatchSubmitter:
         if job.may_exist or job.is_stored:
             found = await member.load_job(job.name)
         if found is None or found.id != job.id:
-            if found and not all(one.used or self._locator.is_up(one.node) for one in found.lives):
-                raise name_taken_error(job.name)  # Until that node returns or is removed.
             if job.is_stored or not (share := await self._fund(job)):
                 self._exit(job)
                 return
             job.may_exist = True
-            found = await self._registration.register(job.row(share), is_named=True)
-            if found.vm is not None and found.restart != "never":
-                await member.files.replicate(found)
+            await self._registration.register(job.row(share), is_named=True)
         self._check(job)
 
     async def _fund(self, job: BatchJob) -> str:

@@ -11,12 +11,8 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.bill_delivery import BILL_PATH, SETTLE_PATH
-from maxwell.cluster.jobs.file_transfer import (
-    FILES_PATH,
-    IMAGES_PATH,
-    ReplicationRequest,
-    read_blocks,
-)
+from maxwell.cluster.jobs.file_transfer import read_blocks
+from maxwell.cluster.jobs.peer_files import FILES_PATH, IMAGES_PATH, ReplicationRequest
 from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.jobs.vms.images import local_image
@@ -152,7 +148,7 @@ class PeerHandlers:
 
     async def get(self, request: Request) -> Response:
         """Downloads a job's files, so that a copy remains if the node that sent them fails."""
-        await self._member.files.fetch((await read_json_body(request, ReplicationRequest)).digests)
+        await self._member.files.serve(await read_json_body(request, ReplicationRequest))
         return Response(status_code=204)
 
     async def image_size(self, request: Request) -> Response:

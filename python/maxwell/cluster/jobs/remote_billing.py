@@ -69,10 +69,7 @@ class RemoteBilling:
         """Returns whether this node has a lease, and a home's accounts and jobs."""
         member = self._member
         has_lease = member.reconciler.has_lease(member.now_ms())
-        return has_lease and self._has_accounts(home) and member.has_jobs_of(home)
-
-    def _has_accounts(self, home: str) -> bool:
-        return self._member.reconciler.holder_of(home) == self._member.name
+        return has_lease and member.ledger.holds(home) and member.has_jobs_of(home)
 
     @property
     def homes(self) -> set[str]:
@@ -146,7 +143,7 @@ class RemoteBilling:
             NodeError: MX2031 if this node does not hold those accounts.
         """
         name = self._member.name
-        if not self._has_accounts(home := home or name):
+        if not self._member.ledger.holds(home := home or name):
             raise NodeError(f"node {name} does not hold the accounts of {home}", code="MX2031")
         await self.shares.settle(home, list(bills))
 
@@ -187,7 +184,7 @@ class RemoteBilling:
             row.name, row.id, lambda now: replace(now, grants=()) if now.fence == row.fence else now
         )
         member.wake()
-        if not await member.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S):
+        if not await member.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S, job=row.name):
             raise NodeError(f"cluster request timed out: {row.name!r} has no funds", code="MX2030")
         self._next_grants.pop(row.id, None)
         await self.shares.release(row.grants)

@@ -190,7 +190,7 @@ class BatchManager:
     ) -> None:
         """Queues a validated batch."""
         template = BatchTemplate(
-            config,
+            replace(config, env=()) if request.cluster_job else config,  # The row has them.
             Path(request.folder),
             time.time(),
             cluster_job=request.cluster_job,
