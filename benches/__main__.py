@@ -36,6 +36,7 @@ BENCHES: Final = (
     "books",
     "grants",
     "cluster",
+    "cluster_scale",
     "gateway",
     "market_cost",
     "market/decision",
@@ -62,6 +63,7 @@ separate tables.
 """
 
 BY_NAME_ONLY: Final = {
+    "cluster_scale",
     "heat_scenarios",
     "metering",
     "microvm",

@@ -35,7 +35,7 @@ EXTENDED = {
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
 MARKS = {name: [pytest.mark.extended] for name in EXTENDED}
-MARKS |= {"microvm": [pytest.mark.slow], "schedulers": [pytest.mark.slow]}
+MARKS |= {name: [pytest.mark.slow] for name in ("cluster_scale", "microvm", "schedulers")}
 BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in BENCHES]
 
 TIME_UNITS = {"ns", "us", "ms", "s"}
@@ -44,8 +44,8 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 
 def test_expected_benchmarks_exist() -> None:
     names = ["agents", "batch"]
-    names += ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
-    names += ["heat_scenarios"]
+    names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
+    names += ["heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["scientist_vs_leech"]
