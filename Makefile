@@ -299,6 +299,7 @@ test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the 
 test-slow: $(DEV_STAMP) build dist guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
+	@PYTHONPATH=tests $(PY) -m cluster.old_release
 	@$(PY) tests/vm/nested/prepare.py kvm
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image
