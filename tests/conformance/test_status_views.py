@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import shutil
 
 import pytest
@@ -68,7 +69,7 @@ def test_top_and_metrics_name_the_payer_and_command(mode):
     (line,) = (line for line in screen.splitlines() if "viewers" in line)
     assert ("worker" in line) == (mode.worker is not mode.home)
     assert "ada (grant)" in screen
-    assert " ".join(SLEEP) in [label["command"] for label in labels]
+    assert shlex.join(SLEEP) in [label["command"] for label in labels]
 
 
 @pytest.mark.extended
@@ -109,7 +110,7 @@ def test_web_ui_lists_and_kills_the_jobs_of_other_nodes(tmp_path):
             client.submit(["true"], name="good", **terms)
             client.submit("samples:spin.wasm", name="poor", funds="1J", on_broke="pause")
             client.submit(SLEEP, name="sweep", count=5, parallel=1, **terms)
-            await await_row("#living tr", "remote", "b", "default", " ".join(SLEEP))
+            await await_row("#living tr", "remote", "b", "default", shlex.join(SLEEP))
             await await_row("#living tr", "poor", "paused")
             await await_row("#batches tr", "sweep", "4", "1")
             await await_row("#gone .failed", "bad", "b", "failed (exit 1)")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import json
 import subprocess
 import time
@@ -13,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+
+from support.program import HANG_S
 
 
 class Page:
@@ -44,10 +47,43 @@ class Page:
 
     async def wait_until(self, condition: str) -> None:
         """Polls until a JavaScript expression is truthy."""
-        while True:
-            if await self.run(condition):
-                return
+        deadline = time.monotonic() + HANG_S / 2
+        while not await self.run(condition):
+            if time.monotonic() > deadline:
+                shown = await self.run("document.body.innerText")
+                raise AssertionError(f"still not: {condition}\n{self.console_errors}\n{shown}")
             await asyncio.sleep(0.05)
+
+    async def await_text(self, selector: str, text: str) -> None:
+        """Waits until a visible element contains a text."""
+        await self.wait_until(
+            f"[...document.querySelectorAll({selector!r})].some(node => node.checkVisibility() "
+            f"&& node.textContent.includes({json.dumps(text)}))"
+        )
+
+    async def texts(self, selector: str) -> list[str]:
+        return await self.run(
+            f"[...document.querySelectorAll({selector!r})].map(n => n.textContent)"
+        )
+
+    async def click(self, selector: str) -> None:
+        await self.run(f"document.querySelector({selector!r}).click()")
+
+    async def enter(self, selector: str, value: str) -> None:
+        """Sets the value of a form control."""
+        await self.run(
+            f"{{ const node = document.querySelector({selector!r}); node.value = {value!r};"
+            "for (const name of ['input', 'change']) node.dispatchEvent(new Event(name)); }"
+        )
+
+    async def reload(self) -> None:
+        await self.run("window.isOld = true")
+        await self.send("Page.reload")
+        await self.wait_until("!window.isOld")
+
+    async def screenshot(self, path: Path) -> None:
+        image = await self.send("Page.captureScreenshot", captureBeyondViewport=True)
+        await asyncio.to_thread(path.write_bytes, base64.b64decode(image["data"]))
 
 
 def wait_for(file: Path) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -16,15 +15,17 @@ import pytest
 from daemon.browser import open_page
 from daemon.fake_engine import TOKEN, ApiFixture
 from maxwell.api import models as api
+from maxwell.cluster.node_api_models import MEMBERSHIP
 from maxwell.daemon.http.routes import ROUTES
+from maxwell.daemon.http.web_ui import page_response
 from maxwell.daemon.rpc.messages import Sampled
 
-PAGE = files("maxwell.daemon.http").joinpath("page.html").read_text("utf-8")
+PAGE = bytes(page_response().body).decode()
 EVIL = "<img src=x onerror=\"document.title='run'\">"
 
 
 def test_web_ui_uses_only_known_routes_and_no_external_resources() -> None:
-    patterns = [re.sub(r"{\w+}", "[^/]+", route.path) for route in ROUTES]
+    patterns = [re.sub(r"{\w+}", "[^/]+", route.path) for route in ROUTES] + [MEMBERSHIP]
     asked = re.findall(r'["`](/v1/[^"`?]*)', PAGE)
     assert len(asked) >= 4
     for path in asked:
@@ -69,10 +70,10 @@ async def exercise_web_ui(served: ApiFixture, program: str, folder: Path) -> Non
         await page.wait_until("!document.getElementById('fund').open")
         assert engine.processes["dying"].balance_credits == 4_000_000
 
-        await page.run("document.querySelector('#gone button').click()")
+        await page.run("document.querySelector('#gone a').click()")
         await page.wait_until("document.getElementById('log').textContent !== ''")
         assert await page.run("document.getElementById('log').textContent") == f"{EVIL}\n"
-        await page.run("document.querySelector('#gone button').focus()")
+        await page.run("document.querySelector('#gone a').focus()")
         engine.end("dying", "killed", reason="enough")
         await page.wait_until("document.querySelectorAll('#gone tbody tr').length === 2")
         assert await page.run("document.activeElement.textContent") == "gone"

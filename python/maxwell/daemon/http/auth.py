@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import html
 from http.cookies import CookieError, SimpleCookie
 from typing import TYPE_CHECKING, Final
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, parse_qsl, urlencode
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 # Use a meta refresh: browsers omit `SameSite=Strict` cookies on a redirect from a cross-site link.
 _LOGIN_PAGE: Final = (
-    '<!doctype html><meta http-equiv="refresh" content="0;url=/"><link rel="icon" href="data:,">'
+    '<!doctype html><meta http-equiv="refresh" content="0;url={}"><link rel="icon" href="data:,">'
     "<title>Maxwell</title>"
 )
 _LOCAL: Final = frozenset({"localhost", "127.0.0.1", "[::1]"})
@@ -103,7 +104,8 @@ class TokenAuthMiddleware:
             flags = "Path=/; HttpOnly; SameSite=Strict" + ("; Secure" if scheme == "https" else "")
             set_cookie = f"{cookie}={token}; {flags}"
             return Response(
-                _LOGIN_PAGE, headers={"content-type": HTML_TYPE, "set-cookie": set_cookie}
+                _login_page(scope["query_string"]),
+                headers={"content-type": HTML_TYPE, "set-cookie": set_cookie},
             )
         error = _unauthorized_error("missing or invalid API token")
         if is_page:
@@ -142,6 +144,12 @@ def _unauthorized_error(text: str) -> NodeError:
         hint="open the address that `maxwell up` printed, with `?token=`, or send "
         "`Authorization: Bearer TOKEN`; a node image takes its token from maxwell.toml",
     )
+
+
+def _login_page(query: bytes) -> str:
+    """Returns a page that redirects to the requested view, without the token."""
+    view = urlencode([pair for pair in parse_qsl(query.decode("latin-1")) if pair[0] != "token"])
+    return _LOGIN_PAGE.format(html.escape(f"/?{view}" if view else "/"))
 
 
 def _token_of(query: bytes) -> str:

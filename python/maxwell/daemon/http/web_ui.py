@@ -7,16 +7,19 @@ import hashlib
 import json
 import re
 from importlib.resources import files
+from typing import Final
 
 from starlette.responses import Response
 
 from maxwell.daemon.http.routes import HTML_TYPE
 from maxwell.observe.status_text import LABELS
 
+_SCRIPT: Final = re.compile(r'<script src="([\w.]+)"></script>')
+
 
 def page_response() -> Response:
     """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
-    text = files("maxwell.daemon.http").joinpath("page.html").read_text("utf-8")
+    text = _SCRIPT.sub(lambda match: f"<script>\n{_read(match[1])}</script>", _read("page.html"))
     # Insert the labels before hashing the script. Escaping `<` keeps them from closing the element.
     text = text.replace("__LABELS__", json.dumps(LABELS).replace("<", r"\u003c"))
     policy = "; ".join(
@@ -40,6 +43,10 @@ def page_response() -> Response:
             "cache-control": "no-cache",
         },
     )
+
+
+def _read(name: str) -> str:
+    return files("maxwell.daemon.http").joinpath(name).read_text("utf-8")
 
 
 def _hashes(text: str, element: str) -> str:

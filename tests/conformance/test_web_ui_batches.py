@@ -1,0 +1,131 @@
+"""The web UI pages through batches and gives each job a URL, in headless Chromium."""
+
+import asyncio
+import shlex
+import shutil
+
+import pytest
+
+from cluster.nodes import cluster
+from daemon.browser import open_page
+from maxwell.api.state_dir import read_connection_info
+from maxwell.client.sync import connect_sync
+from support.program import await_true, started
+
+CHROMIUM = shutil.which("chromium")
+MARKUP = "<img src=x onerror=document.title=1>"
+COMMAND = ["sh", "-c", 'echo "$0 $MAXWELL_INDEX"; exit $((MAXWELL_INDEX % 7 == 0))', MARKUP]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="no chromium")]
+
+
+@pytest.fixture(params=["node", "cluster"])
+def site(request, tmp_path):
+    """Yields a function that submits a job, and the web UI's URL. A cluster uses two nodes."""
+    (tmp_path / "job").mkdir()
+
+    def describe(client, state):
+        def submit(command, name, **terms):
+            return client.submit(
+                command, name=name, cwd=tmp_path / "job", carry=True, funds="5J", **terms
+            )
+
+        connection = read_connection_info(state)
+        return submit, f"{connection.url}?token={connection.token}"
+
+    if request.param == "cluster":
+        with cluster(tmp_path, "a", "b", has_page=True) as (a, b):
+            yield describe(a.client, b.state)
+        return
+    state = tmp_path / "node"
+    options = ("--state", str(state), "--port", "0", "--cells", "1", "--budget", "100kJ")
+    with started("up", *options, cwd=tmp_path) as node, connect_sync(state) as client:
+        await_true("the node serves", lambda: read_connection_info(state), while_runs=node)
+        yield describe(client, state)
+
+
+def test_batch_is_paged_filtered_and_linked(site, tmp_path):
+    submit, url = site
+    submit(["sh", "-c", "exit 3"], "failed-job").wait()
+    submit(COMMAND, "pack", count=60, parallel=4).wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, url) as page:
+            await page.await_text("#gone", "52 of 60 jobs succeeded")
+            assert sorted(await page.texts("#gone a")) == ["failed-job", "pack"]
+            await page.enter("#filter", "failed (exit")
+            await page.await_text("#gone-count", "10 of 62")
+            await page.enter("#filter", "pack-")
+            await page.click("#gone + nav button:last-child")
+            await page.await_text("#gone + nav", "51–60 of 60")
+            await page.enter("#status", "succeeded")
+            await page.await_text("#gone + nav", "1–50 of 52")
+            for control in ("#filter", "#status"):
+                await page.enter(control, "")
+
+            await page.click("a[href='/?job=pack']")
+            await page.await_text("#progress-text", "100 % of 60 jobs done: 52 succeeded, 8 failed")
+            await page.screenshot(tmp_path / "batch.png")
+            assert await page.texts("#one-command") == [shlex.join(COMMAND)]
+            await page.enter("#jobs-status", "failed")
+            failed = [f"pack-{index}" for index in range(7, 61, 7)]
+            assert await page.texts("#jobs a") == failed
+            await page.click("#jobs a")
+            assert await page.run("location.search") == "?job=pack-7"
+            await page.reload()
+            await page.await_text("#log", f"{MARKUP} 7")
+            await page.await_text("#one-status", "failed (exit 1)")
+            await page.click("#more summary")
+            await page.await_text("#why", "pack-7")
+            await page.run("history.back()")
+            await page.await_text("#jobs", "pack-56")
+            assert await page.texts("#jobs a") == failed
+            assert page.console_errors == []
+
+            await page.enter("#filter", MARKUP)
+            await page.click("#open")
+            await page.await_text("#one-error", "not found")
+            assert await page.run("[document.title, document.images.length]") == ["Maxwell", 0]
+
+    asyncio.run(check())
+
+
+def test_largest_batch_opens_from_its_url(site, tmp_path):
+    submit, url = site
+    command = ["sh", "-c", "[ $MAXWELL_INDEX -le 5 ] || exec sleep 600"]
+    batch = submit(command, "big", count=100_000, parallel=2)
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, f"{url}&job=big&jobs-page=x&status=x") as page:
+            await page.await_text("#progress-text", "5 succeeded, 2 active, 99,993 queued")
+            await page.await_text("#jobs tr", "big-5finished")
+            await page.await_text("#batches", "99,993")
+            await page.screenshot(tmp_path / "big.png")
+            await page.enter("#jobs + nav input", "999999")
+            await page.await_text("#jobs + nav", "99,981–100,000 of 100,000")
+            await page.await_text("#jobs tr", "big-100000queued")
+            batch.kill()
+            await page.await_text("#jobs tr", "big-100000cancelled")
+            await page.await_text("#one-status", "killed")
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("site", ["node"], indirect=True)
+def test_lists_say_when_they_are_incomplete(site, tmp_path):
+    submit, url = site
+    submit(["sh", "-c", "exit 3"], "failed-job").wait()
+    submit(["false"], "bad", count=2_100, parallel=8).wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, f"{url}&job=bad&jobs-status=failed") as page:
+            await page.await_text("#gone-gap", "incomplete")
+            await page.await_text("#jobs-gap", "of 2,100 jobs")
+            await page.await_text("#jobs tr", "bad-20failed (exit 1)")
+            await page.screenshot(tmp_path / "incomplete.png")
+            await page.enter("#jobs-status", "succeeded")
+            assert await page.texts("#jobs a") == []
+            await page.enter("#filter", "failed-job")
+            await page.click("#open")
+            await page.await_text("#one-status", "failed (exit 3)")
+
+    asyncio.run(check())
