@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.api.models import TAR_TYPE
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT, issuer_key
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT, issuer_key_for
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
@@ -46,7 +46,7 @@ class WorkDirectoryService:
             from maxwell.grants.token import read_grant
 
             await self._engine.request(messages.ListGrants(), messages.GrantList)  # Not revoked.
-            owner = read_grant(REQUEST_GRANT.get(), issuer_key()).id
+            owner = read_grant(REQUEST_GRANT.get(), issuer_key_for(REQUEST_GRANT.get())).id
         async with self._extracting:
             directory_id = await asyncio.to_thread(self._create, owner, body.directory)
         path = self._directories.path(directory_id)
