@@ -267,11 +267,17 @@ def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
     Raises:
         ConfigError: MX1000 if the URL or node name is invalid.
     """
+    from maxwell.cluster.transport.env_keys import take_key_file
     from maxwell.cluster.transport.join_option_validation import check_join
 
     check_join(url, name)
     os.environ.pop("MAXWELL_JOIN", None)  # Jobs must not inherit the URL's password.
-    return {"url": url, "name": name, "state": str(state.absolute())}
+    return {
+        "url": url,
+        "name": name,
+        "state": str(state.absolute()),
+        "env_key_file": take_key_file(),
+    }
 
 
 def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:
