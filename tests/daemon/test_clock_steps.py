@@ -60,7 +60,7 @@ def is_valid(node, made):
         pytest.param(500 * DAY_S, 120, marks=pytest.mark.extended),
         pytest.param(500 * DAY_S, 1_000, marks=pytest.mark.slow),
         pytest.param(-500 * DAY_S, 120, marks=pytest.mark.slow),
-        pytest.param(-500 * DAY_S, 1_000, marks=pytest.mark.extended),
+        pytest.param(-500 * DAY_S, 1_000, marks=pytest.mark.slow),
     ],
 )
 def test_step_across_a_crash_extends_and_erases_nothing(tmp_path, set_clock, step_s, lasts_s):

@@ -35,6 +35,7 @@ from maxwell.receipts.receipt import Identity
 from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
 from maxwell.receipts.statements import NONCE_BYTES, Opening
 from maxwell.receipts.store import ReceiptFile
+from maxwell.records.attempts import FENCE_VARIABLE
 from maxwell.units import NS_PER_S, PPM
 from maxwell.util.user_file_io import write_file
 from maxwell.version import __version__
@@ -345,6 +346,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
         del process["batch"]
         if process.pop("index"):
             process["env"] = [pair for pair in process["env"] if pair[0] != INDEX_VARIABLE]
+        process["env"] = [pair for pair in process["env"] if pair[0] != FENCE_VARIABLE]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
         for key in process.keys() - FIRST_PROCESS_FIELDS:
