@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 ARCHIVE_FILE: Final = "exited.db"
 _SCHEMA: Final = """
+PRAGMA page_size = 16384; -- A record of 2 KiB would occupy a whole page of the default size.
 PRAGMA auto_vacuum = FULL;
 PRAGMA synchronous = FULL;
 PRAGMA journal_mode = TRUNCATE;
