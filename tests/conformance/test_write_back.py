@@ -18,3 +18,14 @@ def test_file_deleted_after_submission_is_a_conflict(mode):
     found = {path.name: path.read_text() for path in result.run.directory.glob("*changed.txt*")}
     assert found == {copy: "job\n"}
     assert f"(deleted locally or by another job): '{copy}'" in result.done.err
+
+
+@pytest.mark.extended
+@only("cluster")
+def test_job_whose_results_are_incomplete_fails(mode):
+    script = "echo $MAXWELL_FENCE > small; truncate -s 2G big"
+    result = mode.run(ShellJob(files={"script": script}, services=()))
+    assert (result.record["outcome"], result.record["cause"]) == ("lost", "results_missing")
+    assert result.done.code == 125
+    assert "results are kept" in result.done.err
+    assert (result.run.directory / "small").read_text() == "1\n"

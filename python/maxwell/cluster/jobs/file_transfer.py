@@ -55,7 +55,6 @@ class JobFiles:
         self._uploads = uploads
         self.replicas: Final = FileReplicas(member)
         self.results: Final = ResultDelivery(member)
-        self.replicate_to: Final = self.replicas.copy_to
         self._downloads: dict[str, asyncio.Task[None]] = {}
         self._pinned: dict[tuple[str, str], list[str]] = {}
         """The files that are protected from expiry, by their job's ID and current archive."""

@@ -97,8 +97,8 @@ class ResultDelivery:
         member, is_busy = self._member, False
         while True:
             await asyncio.sleep(BUSY_POLL_INTERVAL_S if is_busy else POLL_INTERVAL_S)
-            if not member.is_connected:
-                continue
+            if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
+                continue  # This node's view of the jobs may be stale.
             carried = [row for row in member.reconciler.unsettled.values() if row.folder_at]
             is_busy = bool(member.files.batch_templates) or any(
                 row.batch and row.directory_node == member.name for row in carried

@@ -21,7 +21,12 @@ from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import extract_all, extract_changes, extract_merged
+from maxwell.util.write_back.archive_reader import (
+    extract_all,
+    extract_changes,
+    extract_merged,
+    has_same_entries,
+)
 from maxwell.util.write_back.report import NOT_COPIED, PROTECTED
 from maxwell.util.write_back.writer import Policy
 
@@ -179,10 +184,13 @@ class JobDirectories:
         source = self._uploads.link_as(digest, "results.tar")
         warnings, failed = list[str](), SkippedPaths()
         try:
+            submitted = self._uploads.link_as(baseline, "submitted.tar")
+            deleted = deleted_paths(source)
             if not os.path.lexists(directory):
+                if deleted is None and has_same_entries(source, submitted):
+                    return Delivery([])
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
-            submitted = self._uploads.link_as(baseline, "submitted.tar")
             policy = Policy(
                 file_name(job),
                 protected_names=frozenset({b".git"} if vm else ()),
@@ -196,7 +204,7 @@ class JobDirectories:
                 directory,
                 policy,
                 protected=vm.excluded if vm else (),
-                deleted=deleted_paths(source),
+                deleted=deleted,
                 failed=failed,
             )
             error = failed.failure("some results not written back", PROTECTED)

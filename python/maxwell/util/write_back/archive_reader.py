@@ -120,6 +120,12 @@ def extract_changes(
     return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
 
 
+def has_same_entries(first: Path, second: Path) -> bool:
+    """Returns whether `extract_changes` would find no difference between two whole archives."""
+    with tarfile.open(first, "r:") as one, tarfile.open(second, "r:") as other:
+        return _manifest(one) == _manifest(other)
+
+
 def manifest_entry(entry: TreeEntry) -> ManifestEntry:
     """Returns the description that a directory entry would have in a manifest."""
     status = entry.status
