@@ -19,6 +19,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError
 from maxwell.version import __version__
+from support.guests import REPOSITORY
 from support.program import await_true, maxwell
 
 pytestmark = [
@@ -38,9 +39,9 @@ SERVICE = 'exec 9> "$0/lock"; flock -n 9 || touch "$0/overlap"; exec sleep 3600'
 OLD_FLAGS = {"--name": "--as", "--no-web-ui": "--no-page"}
 
 
-def released_permissions():
-    """Returns the NATS users that the release's manual describes."""
-    manual = (old_release.DIRECTORY / "docs/guides/cluster.md").read_text()
+def permissions(checkout):
+    """Returns the NATS users that a checkout's manual describes."""
+    manual = (checkout / "docs/guides/cluster.md").read_text()
     publish = re.search(r"NODE_PUBLISH: \[.*?\n\]", manual, re.DOTALL)[0]
     user = re.search(r'\{ user: "box-1".*?\} \}', manual, re.DOTALL)[0].replace("…", "secret")
     users = "\n".join(user.replace("box-1", name) for name in NAMES)
@@ -56,7 +57,9 @@ class Deployment:
 
     def __init__(self, root, stack):
         self.root, self.stack, self.nodes = root, stack, {}
-        self.nats = stack.enter_context(LocalServer(root / "nats", settings=released_permissions()))
+        self.nats = stack.enter_context(
+            LocalServer(root / "nats", settings=permissions(old_release.DIRECTORY))
+        )
         self.limit = 0
         for name in NAMES:
             self.start(name, is_old=True)
@@ -77,6 +80,15 @@ class Deployment:
             return versions.items() <= up.items()
 
         await_true(f"all see {versions}", lambda: all(map(is_seen_by, self.nodes.values())))
+
+    def update_permissions(self):
+        """Reloads the server with the current manual's permissions, which allow the work queue."""
+        config = self.root / "nats/nats.conf"
+        old, new = map(permissions, (old_release.DIRECTORY, REPOSITORY))
+        config.write_text(config.read_text().replace(old, new))
+        self.nats.signal(signal.SIGHUP)
+        log = config.with_suffix(".log")
+        await_true("NATS has reloaded", lambda: "Reloaded server configuration" in log.read_text())
 
     def advance(self):
         """Lets the next jobs of the batch finish."""
@@ -104,8 +116,12 @@ def account(node, name):
     return next(a for a in node.client.accounts() if a.name.partition("@")[0] == name)
 
 
-@pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
-def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order):
+@pytest.mark.parametrize(
+    ("order", "updates_permissions"),
+    [("abc", False), ("cba", False), ("bac", True)],
+    ids=["home-first", "home-last", "new-permissions"],
+)
+def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates_permissions):
     for name in ("batch", "service"):
         (tmp_path / name).mkdir()
     with ExitStack() as stack:
@@ -132,6 +148,8 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order):
                 **terms,
             )
         deployment.advance()
+        if updates_permissions:
+            deployment.update_permissions()
 
         for name in order:
             deployment.upgrade(name)
