@@ -114,11 +114,12 @@ def stored(url):
     """Returns the revision and the decompressed value of each ledger key in NATS."""
 
     async def read():
-        client = await nats.connect(url)
-        js = client.jetstream()
-        info = await js.stream_info(STREAM, subjects_filter=f"{SUBJECTS}ledger.>")
-        found = [await js.get_last_msg(STREAM, subject) for subject in info.state.subjects or ()]
-        await client.close()
+        async with await nats.connect(url) as client:
+            js = client.jetstream()
+            info = await js.stream_info(STREAM, subjects_filter=f"{SUBJECTS}ledger.>")
+            found = [
+                await js.get_last_msg(STREAM, subject) for subject in info.state.subjects or ()
+            ]
         return {m.subject: (m.seq, zlib.decompress(m.data)) for m in found if m.data}
 
     return asyncio.run(read())
@@ -147,8 +148,11 @@ def test_ledger_survives_its_home_and_its_adopter_and_returns(tmp_path):
                     spend(client)
             assert entry.client.fund_account("lab@a", "1 J").name == "lab"
 
+        a.client.submit("samples:sleeper.wasm", args=["600000"], account="lab", funds="500 J")
+        a.client.limit_account("lab", "$5/day")
         retire(a, b)
         await_holder(b, c)
+        assert account(c, "lab").balance_credits > 800 * J  # The shutdown refunded the job.
         check(c)
         late = c.client.make_grant(NewGrant(energy="5 J", account="lab"))
         assert account(b, "default").balance_credits == BUDGET

@@ -47,7 +47,7 @@ def join(
         uploads: the upload store.
     """
     member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
-    member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms)
+    ledger = member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms)
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
@@ -82,7 +82,7 @@ def join(
         member.run(
             peer_app,
             batches=handlers.router.batches.run,
-            ledger=lambda: member.ledger.run(member.client),
+            ledger=lambda: ledger.run(member.client),
         ),
         forwarder.route_grant,
     )

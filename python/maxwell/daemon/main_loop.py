@@ -226,6 +226,7 @@ class Daemon:
             dispatcher.close()
             audit_log.stop()
             persistent.commit_if_due(force=True)
+            dispatcher.ledgers.close()
             api_process.channel.release()
             persistent.fence.sync(force=True)
             startup.meters.close()

@@ -119,8 +119,18 @@ class Holdings:
         snapshots = [home for home, head in self.heads.items() if head.version.needs_snapshot]
         snapshots += resumed or ()
         heads = self.heads | (resumed or {})
+        await self._store(heads, await self.request(rpc.ExportLedgers(snapshots)), snapshots)
+        await self.request(rpc.ConfirmLedgers(list(heads), self.epoch))
+
+    async def finish(self, final: rpc.Ledgers) -> None:
+        """Replicates the last export of an engine that has stopped."""
+        self.held = final.holdings
+        await self._store(self.heads, final.rows, [])
+
+    async def _store(
+        self, heads: dict[str, Head], rows: dict[str, Rows], snapshots: list[str]
+    ) -> None:
         try:
-            rows = await self.request(rpc.ExportLedgers(snapshots))
             for home in heads.keys() & rows.keys():
                 is_snapshot = home in snapshots
                 heads[home] = await self._write(
@@ -130,7 +140,6 @@ class Holdings:
             self.heads = {}  # The exported changes are gone, so every ledger needs a snapshot.
             raise
         self.heads = heads
-        await self.request(rpc.ConfirmLedgers(list(heads), self.epoch))
 
     async def _write(self, home: str, head: Head, rows: Rows, *, is_snapshot: bool) -> Head:
         ours, key = self.held[home], self.key_of(home)

@@ -17,7 +17,7 @@ from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.ledger.takeover import Takeover
 from maxwell.daemon.http.engine_client import engine_stopped_error
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.ledger_messages import OWN, ListHoldings
+from maxwell.daemon.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ INTERVAL_S: Final = 0.5
 RETRY_S: Final = 0.1
 REQUEST_TIMEOUT_S: Final = 15.0
 """How long a request waits for NATS. This covers a failover between servers."""
+SHUTDOWN_TIMEOUT_S: Final = 2.0
 SWEEP_CHUNKS: Final = 32
 """Maximum number of unused chunks deleted per interval."""
 _HINT: Final = "check that this node can reach NATS with `maxwell node ls`"
@@ -52,6 +53,8 @@ class LedgerReplicator:
         """The number of the latest request for a flush, and of the latest that was met."""
         self._is_changed = False
         self._rebalanced_s = 0.0
+        self._final: Ledgers | None = None
+        self._disk_error: MaxwellError | None = None
         engine.on_ledger_change = self._on_change
         engine.replication = self._replicated
 
@@ -79,16 +82,20 @@ class LedgerReplicator:
             and self._reconciler.has_lease(self._now_ms())
         )
 
-    def _on_change(self) -> None:
-        self._is_changed = True
+    def _on_change(self, change: LedgerChanged) -> None:
+        self._is_changed, self._final = True, change.final
 
     async def run(self, client: Client) -> None:
         """Replicates until the engine stops."""
         self._holdings.store = LedgerStore(client)
+        loop = asyncio.create_task(self._loop())
         try:
-            await self._loop()
-        finally:
+            await asyncio.shield(loop)
+        finally:  # A shutdown cancels this task, but the last changes should still be stored.
+            self._wakeup.set()
             self._notify()
+            with suppress(NatsError, TimeoutError):
+                await asyncio.wait_for(loop, SHUTDOWN_TIMEOUT_S)
 
     def _notify(self) -> None:
         self._progress.set()
@@ -100,9 +107,14 @@ class LedgerReplicator:
             self._wakeup.clear()
             try:
                 await self._step()
-                logged = ""
+                logged, self._disk_error = "", None
             except (NatsError, TimeoutError, MaxwellError) as error:
-                if logged != repr(error) and not self._engine.ended.is_set():
+                if self._engine.ended.is_set():
+                    break
+                if isinstance(error, MaxwellError) and error.code == "MX2007":
+                    self._disk_error = error
+                self._is_changed = True
+                if logged != repr(error):
                     logged = repr(error)
                     log(f"failed to replicate the ledger: {str(error) or 'timeout'}; retrying")
                 await asyncio.sleep(INTERVAL_S)
@@ -111,6 +123,8 @@ class LedgerReplicator:
             with suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S if self._holdings.heads else RETRY_S):
                     await self._wakeup.wait()
+        if self._final is not None:
+            await self._holdings.finish(self._final)
 
     async def _step(self) -> None:
         holdings, reconciler = self._holdings, self._reconciler
@@ -176,5 +190,7 @@ class LedgerReplicator:
                     if self._engine.ended.is_set():
                         raise engine_stopped_error()
                     await self._progress.wait()
+                    if self._disk_error is not None:
+                        raise self._disk_error
         except TimeoutError:
             raise NodeError(failure, code="MX2030", hint=_HINT) from None

@@ -133,7 +133,7 @@ class EngineClient:
     on_change: Callable[[Change], None] | None = None
     on_result_lines: Callable[[ResultLines], None] | None = None
     on_checkpoint: Callable[[Checkpoint], None] | None = None
-    on_ledger_change: Callable[[], None] | None = None
+    on_ledger_change: Callable[[LedgerChanged], None] | None = None
     replication: Callable[[Operation], AbstractAsyncContextManager[None]] | None = None
 
     def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
@@ -354,7 +354,7 @@ class EngineClient:
                     self.on_checkpoint(message)
             case LedgerChanged():
                 if self.on_ledger_change is not None:
-                    self.on_ledger_change()
+                    self.on_ledger_change(message)
             case Ready():
                 pass
 

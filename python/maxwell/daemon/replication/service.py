@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from maxwell.daemon.replication.replica import decode_replica, encode, local_nam
 from maxwell.daemon.rpc import ledger_messages as rpc
 from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
 from maxwell.engine.core.process_state import ExitStatus
+from maxwell.errors import NodeError
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -126,6 +128,8 @@ class LedgerService:
             case rpc.ListHoldings():
                 pass
             case rpc.SetHolding(home, holding):
+                if home == OWN and not self._holdings[OWN].term:
+                    self._guard.start(self._snapshot(OWN))
                 self._hold(home, holding)
                 self._apply_extras()
             case rpc.ExportLedgers(snapshots):
@@ -139,6 +143,12 @@ class LedgerService:
             case rpc.DropLedger(home):
                 rows = self._drop(home)
         return rpc.Ledgers(self._holdings, rows, sorted(self._grants.adopted_issuers))
+
+    def close(self) -> None:
+        """Exports the final charges and refunds of a shutdown. Call after committing them."""
+        if self._confirmed.homes:
+            with suppress(NodeError):
+                self._publish(rpc.LedgerChanged(self.handle(rpc.ExportLedgers([]))))
 
     def _on_change(self) -> None:
         if self._changed_s is None:

@@ -90,6 +90,9 @@ class Ledgers(msgspec.Struct, frozen=True, tag="ledgers"):
 class LedgerChanged(msgspec.Struct, frozen=True, tag="ledger_changed"):
     """Reports the first change since the last export."""
 
+    final: Ledgers | None = None
+    """The last export of an engine that is shutting down."""
+
 
 def apply_changes(rows: Rows, changes: Rows) -> None:
     """Updates `rows` in place."""
