@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import signal
 import zlib
@@ -11,7 +12,7 @@ import nats
 import pytest
 
 import maxwell
-from cluster.nodes import cluster, set_draining
+from cluster.nodes import cluster, set_draining, tree
 from maxwell.api.models import NewGrant
 from maxwell.api.state_dir import read_connection_info
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
@@ -183,10 +184,12 @@ def test_destroyed_home_loses_only_its_pinned_jobs(tmp_path):
         replica = b"".join(value for _, value in stored(server.url).values())
         assert b"sweep" in replica
         assert not any(secret.encode() in replica for secret in ("hunter2", token))
-        a.signal_all(signal.SIGKILL)
+        for pid in tree(a.process.pid):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         a.kill()
-        shutil.rmtree(a.state)
         await_holder(b)
+        shutil.rmtree(a.state)
         for name in ("pinned", "sweep"):
             assert b.client.process(name).wait().outcome == "lost"
             assert "node a" in b.client.process(name).why()
@@ -227,7 +230,7 @@ def test_old_state_does_not_bring_back_spent_credits(tmp_path, how):
         a.stop()
         if how == "backup":
             key = {"MAXWELL_DATA_DIR": str(tmp_path / "a.key")}
-            result = cli("restore", "a.db", "--state", str(a.state), cwd=tmp_path, env=key)
+            result = cli("restore", "a.db", "--node", str(a.state), cwd=tmp_path, env=key)
             assert result.code == 0, result.err
         else:
             shutil.rmtree(a.state)

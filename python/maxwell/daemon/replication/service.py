@@ -91,6 +91,7 @@ class LedgerService:
     def join(self) -> None:
         """Starts to limit spending while offline. A node outside a cluster has no such limit."""
         self._is_member = True
+        self._engine.processes.lease(0, 0)  # Cells pause no process until there is a lease.
         if (own := self._holdings[OWN]).term:
             self._guard.start({} if own.is_restored else self._exporter.snapshot(OWN))
 
