@@ -1,0 +1,92 @@
+"""Batches create rows and reservations only as fast as the cluster takes their jobs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.nodes import Member, cluster, placing_on, set_draining, tree
+from maxwell.cluster.http.batches import WINDOW_MIN
+from maxwell.config import ProcessConfig
+from maxwell.daemon.rpc.batch_messages import BatchJobExit, SyncBatches
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+from support.money_services import MoneyServices
+from support.program import await_true
+
+HELLO = "samples:hello.wasm"
+
+
+@pytest.fixture(scope="module")
+def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Member]]:
+    with cluster(tmp_path_factory.mktemp("queue"), "a", "b") as started:
+        yield started
+
+
+def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
+    config = ProcessConfig(name="w", module="w", account="lab@a", funds_uj=1, count=9, parallel=4)
+    template = BatchTemplate(config, tmp_path, 1.0, cluster_job="{}")
+    with closing(MoneyServices(tmp_path, 1)) as node:
+        batches = node.batches
+        batches.adopt(template, BatchCursor(last_index=3, active={2, 3}, succeeded=1))
+        (state,) = batches.sync(SyncBatches([])).batches
+        assert (state.home, state.template, state.active) == ("a", "{}", [2, 3])
+        exits = [BatchJobExit("w", state.number, index) for index in (1, 2, 2)]
+        request = SyncBatches(exits, {state.number: 9})
+        assert batches.sync(request).batches[0].active == [4, 5, 6]
+        assert batches.sync(request).batches == []
+        assert batches.sync(replace(request, is_full=True)).batches[0].active == [3, 4, 5, 6]
+        assert batches.find("w").batch.failed == 1
+        batches.drop("w")
+        assert batches.sync(request).ended == {state.number}
+
+
+@pytest.mark.extended
+def test_large_batch_has_few_rows_and_lets_a_small_one_pass(members: list[Member]) -> None:
+    client = members[0].client
+    set_draining(members, "a", "b", on=True)
+    large = client.submit(HELLO, name="large", count=100_000, funds="1 J")
+    await_true("its rows exist", lambda: len(client.processes()) > WINDOW_MIN)
+    assert large.info().batch.active == WINDOW_MIN
+    assert [grant.left_uj for grant in client.grants()] == [100_000_000]
+    set_draining(members, "a", "b", on=False)
+    assert client.submit(HELLO, count=20, funds="1 J").wait().batch.succeeded == 20
+    large.kill()
+    assert large.wait().batch.cancelled > 90_000
+    await_true("all is refunded", lambda: not client.grants())
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("node", [0, 1])
+def test_funds_for_one_job_suffice_on_any_node(members: list[Member], node: int) -> None:
+    client, account = members[0].client, f"short{node}"
+    client.open_account(account, funds="15 J")
+    set_draining(members, "a", "b", on=False)
+    with placing_on(members[node], members):
+        batch = client.submit(HELLO, count=3, funds="10 J", account=account, restart="lost")
+        assert batch.wait().batch.succeeded == 3
+    assert all(grant.account != account for grant in client.grants())
+
+
+def resident_kib(member: Member) -> int:
+    texts = (Path(f"/proc/{pid}/status").read_text() for pid in tree(member.process.pid))
+    return sum(int(kib) for text in texts for kib in re.findall(r"RssAnon:\s*(\d+)", text))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("batches", [10, 1_000])
+def test_million_queued_jobs_need_little_memory(tmp_path: Path, batches: int) -> None:
+    with cluster(tmp_path, "a", "b") as nodes:
+        client = nodes[0].client
+        client.submit(HELLO, count=20).wait()
+        set_draining(nodes, "a", "b", on=True)
+        before = list(map(resident_kib, nodes))
+        for number in range(batches):
+            last = client.submit(HELLO, name=f"b{number}", count=10**6 // batches, funds="1 J")
+        await_true("the last batch has a row", lambda: last.info().batch.active)
+        added = [resident_kib(node) - kib for node, kib in zip(nodes, before, strict=True)]
+        assert max(added) <= 50 << 10
