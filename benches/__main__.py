@@ -37,6 +37,7 @@ BENCHES: Final = (
     "grants",
     "cluster",
     "cluster_scale",
+    "cluster_simulation",
     "gateway",
     "market_cost",
     "market/decision",
@@ -64,6 +65,7 @@ separate tables.
 
 BY_NAME_ONLY: Final = {
     "cluster_scale",
+    "cluster_simulation",
     "heat_scenarios",
     "metering",
     "microvm",

@@ -45,7 +45,7 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 def test_expected_benchmarks_exist() -> None:
     names = ["agents", "batch"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
-    names += ["heat_cost", "heat_scenarios"]
+    names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["scientist_vs_leech"]
