@@ -91,7 +91,7 @@ def test_results_wait_on_two_nodes_for_the_submitted_directory(tmp_path, work, t
         if then == "returns":
             a.start()
             await_true("they are delivered", lambda: len(list(work.glob("out*"))) == 3)
-            await_true("the job has succeeded", lambda: job.wait().cause == "exited")
+            await_true("the job has succeeded", lambda: job.info().cause == "exited")
             await_true("the archives are deleted", lambda: len(stored(a) | stored(b)) == 1)
         else:
             b.client.ask(remove("a"))
