@@ -1,4 +1,4 @@
-"""Process names are kept unique by write order, without querying peers."""
+"""Process names are kept unique by write order, in a cluster with older nodes."""
 
 from __future__ import annotations
 

@@ -101,6 +101,16 @@ def test_retries_visit_other_nodes_first(batch):
     assert (sorted(nodes[:3]), nodes[3]) == (["n0", "n1", "n2"], nodes[0])
 
 
+def test_returned_home_node_claims_nothing_until_it_has_its_accounts():
+    cluster, held = Quiet(1), []
+    cluster.nodes[0].core.assignment.holds_accounts = lambda: bool(held)
+    cluster.add("a")
+    assert cluster.running == {}
+    held.append("n0")
+    cluster.wait()
+    assert cluster.running == {"a": "n0"}
+
+
 def test_lost_queue_message_is_replaced():
     cluster = Quiet(1)
     cluster.add(*"abc")

@@ -116,6 +116,7 @@ class Member:
         self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
         self.billing: Final = RemoteBilling(self, engine)
+        self.reconciler.assignment.holds_accounts = lambda: self.billing.holds(self.name)
         self.rewards: Final = ClusterRewards(self, engine)
         self.pinned: Final = PinnedProcesses(self, engine, self._monitor.on_change)
         self.local_jobs: Final = LocalJobs(

@@ -14,7 +14,7 @@ from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow, Rem
 from maxwell.records.attempts import ATTEMPTS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from random import Random
 
     from maxwell.cluster.core.actions import WriteJob
@@ -37,6 +37,7 @@ class JobAssignment:
 
     Attributes:
         has_queue: whether this node can use the work queue.
+        holds_accounts: returns whether this node may draw on its own accounts.
         queued: the names of the queued jobs that this node coordinates, and when it first saw each.
         assigned: the number of jobs offered to each peer since its last heartbeat.
     """
@@ -53,6 +54,7 @@ class JobAssignment:
         self._capacity, self._rng = capacity, rng
         self._name: Final = members.name
         self.has_queue = False
+        self.holds_accounts: Callable[[], bool] = lambda: True
         self.queued: Final[dict[str, int]] = {}
         self.assigned: Final[dict[str, int]] = {}
 
@@ -96,6 +98,8 @@ class JobAssignment:
         """Returns whether this node may run a job, and has room for it now."""
         local, capacity = self._members.nodes.get(self._name), self._capacity
         if local is None or not self.is_eligible(row, local):
+            return False
+        if row.home == self._name and not self.holds_accounts():
             return False
         if row.schema < QUEUE_SCHEMA or _is_tied(row):
             return True

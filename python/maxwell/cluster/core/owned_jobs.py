@@ -267,6 +267,7 @@ class OwnedJobs:
         claim = self._members.claim_of(row.name)
         return (
             claim is not None
+            and not self._members.ring.is_upgraded  # The row itself decides.
             and row.fence == 1
             and row.state == "reserved"
             and claim.node != self._members.name

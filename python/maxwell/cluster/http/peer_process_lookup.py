@@ -61,11 +61,11 @@ class PeerProcesses:
         are queried only if they have too many.
         """
         reconciler = self._member.reconciler
+        if reconciler.is_upgraded:
+            return await self._member.pinned.is_used_by_peer(name)
         claim = reconciler.membership.claim_of(name)
         if claim is not None and claim.node != reconciler.name:
             return True
-        if reconciler.is_upgraded:
-            return await self._member.pinned.is_used_by_peer(reconciler.jobs.get(name))
         unlisted = [node for node in self.nodes if reconciler.nodes[node].bound is None]
         responses = await asyncio.gather(*(self._query(node, name) for node in unlisted))
         return any(found is not None and found.outcome is None for found in responses)

@@ -21,6 +21,7 @@ from maxwell.cluster.http.daily_limits import (
     stays_home_text,
 )
 from maxwell.cluster.http.job_registration import JobRegistration
+from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
@@ -39,7 +40,7 @@ from maxwell.config.job_rules import requests_vm
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.name_generator import NameGenerator
-from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
 from maxwell.errors import ConfigError, MaxwellError, VmError
 
 if TYPE_CHECKING:
@@ -58,6 +59,7 @@ PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
 QUEUE_TIMEOUT_S: Final = 3.0
 """Once a job has been queued for this long, submissions return without waiting."""
+JOIN_POLLS: Final = 40
 SPEC_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Each is stored with its job's result."""
 
@@ -106,6 +108,7 @@ class SubmissionRouter:
         self._uploads = uploads
         self._locator = locator
         self._peers = locator.peers
+        self._lister = ProcessLister(member, engine, locator)
         self._names = NameGenerator()
         self._submit_to_engine = submit_local
         self._registration = JobRegistration(member, self._is_live)
@@ -279,6 +282,10 @@ class SubmissionRouter:
     ) -> list[str]:
         """Registers a job, and waits briefly for it to start."""
         row, id_, is_named = job.row, job.row.id, "name" in (submission.process or {})
+        for _ in range(JOIN_POLLS):  # A node checks its ledger just after it has joined.
+            if self._member.billing.holds(row.home):
+                break
+            await asyncio.sleep(0.05)
         self._member.local_jobs.parsed[id_] = job.parsed
         try:
             row = await self._registration.register(row, is_named=is_named)
@@ -327,7 +334,7 @@ class SubmissionRouter:
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
             if config.is_template and not is_resubmission:
-                self._check_member_names(replace(config, name=name))
+                await self._check_member_names(replace(config, name=name))
             try:
                 if await pinned.claim(name):
                     # Without an explicit name, the engine could choose one that is not claimed.
@@ -361,11 +368,11 @@ class SubmissionRouter:
                 hint="run `maxwell doctor` on a node to see which programs it lacks",
             )
 
-    def _check_member_names(self, template: ProcessConfig) -> None:
+    async def _check_member_names(self, template: ProcessConfig) -> None:
         """Rejects a batch if an unfinished cluster job has a name that the batch would use."""
-        for row in self._member.reconciler.unsettled.values():
-            if row.state != "ended" and is_member_name(row.name, template):
-                raise name_taken_error(row.name)
+        for job in await self._lister.processes(ListProcesses(prefix=template.name), timeout_s=1):
+            if is_member_name(job.name, template):
+                raise name_taken_error(job.name)
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""

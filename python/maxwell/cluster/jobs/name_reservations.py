@@ -70,17 +70,24 @@ class PinnedProcesses:
         """Returns whether a live local process or a submission in progress has this name."""
         return name in self.live_names or name in self._claimed
 
-    async def is_used_by_peer(self, row: JobRow | None) -> bool:
-        """Returns whether the peer that took a row's name for a pinned process still uses it."""
-        ring = self._member.reconciler.membership.ring
-        node = ring.holder_of(row.superseded_on) if row else ""
-        if row is None or node == self._member.name or not ring.is_up(node):
-            return False
-        with suppress(MaxwellError):
-            path = NAMES_PATH + row.name
-            reply = await self._member.relay.request(node, "GET", path, timeout_s=PUBLISH_TIMEOUT_S)
-            return reply.body == b"true"
-        return True
+    async def is_used_by_peer(self, name: str) -> bool:
+        """Asks the peer that last took a name for a pinned process whether it still uses it."""
+        members, row = self._member.reconciler.membership, self._member.jobs.get(name)
+        claim = members.claim_of(name)  # A process that started without NATS has no row.
+        nodes = {
+            claim.node if claim else "",
+            members.ring.holder_of(row.superseded_on if row else ""),
+        }
+        for node in filter(members.ring.is_up, nodes - {members.name}):
+            try:
+                reply = await self._member.relay.request(
+                    node, "GET", NAMES_PATH + name, timeout_s=PUBLISH_TIMEOUT_S
+                )
+            except MaxwellError:
+                return True
+            if reply.body == b"true":
+                return True
+        return False
 
     async def _take_row(self, name: str) -> bool:
         """Records in a name's row that this node uses it. Returns False if it is taken.
@@ -92,7 +99,7 @@ class PinnedProcesses:
             async with asyncio.timeout(2 * PUBLISH_TIMEOUT_S):
                 while member.reconciler.has_lease(member.now_ms()):
                     row, revision = await member.load_job(name), member.reconciler.revision_of(name)
-                    if (row and row.state != "ended") or await self.is_used_by_peer(row):
+                    if (row and row.state != "ended") or await self.is_used_by_peer(name):
                         return False
                     taken = replace(row or self._placeholder(name), superseded_on=member.name)
                     if await member.write(WriteJob(taken, revision)):
@@ -110,7 +117,7 @@ class PinnedProcesses:
         """Returns whether a live process or a pending submission on this node uses `name`.
 
         If the name is unused but still published, sends a heartbeat and waits for the claim to
-        disappear. Otherwise, peers would reject new jobs with that name until the next heartbeat.
+        disappear. Otherwise, older peers would reject that name until the next heartbeat.
         """
         reconciler = self._member.reconciler
 
@@ -118,7 +125,7 @@ class PinnedProcesses:
             claim = reconciler.membership.claim_of(name)
             return self.is_used(name) or claim is None or claim.node != reconciler.name
 
-        if not is_current():
+        if not (reconciler.is_upgraded or is_current()):
             reconciler.request_heartbeat()
             self._member.wake()
             await self._member.wait_until(is_current, timeout_s=PUBLISH_TIMEOUT_S)
