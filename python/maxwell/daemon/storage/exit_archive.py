@@ -87,6 +87,7 @@ class ExitArchive:
         """Adds or replaces rows in one durable transaction."""
         added = 0
         with self._database:
+            self._database.execute("BEGIN")  # Otherwise, each lookup would lock the file again.
             for row in rows:
                 added += row.size_bytes - self.size_of(row.pid)
                 self._database.execute("INSERT OR REPLACE INTO exits VALUES (?, ?, ?, ?, ?)", row)

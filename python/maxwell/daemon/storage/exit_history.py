@@ -39,6 +39,8 @@ BACKLOG_MAX: Final = 20_000
 """Exits that can wait for an unwritable archive: twice the processes that can exit at once."""
 DELETIONS_MAX: Final = 4 * GROUP_MAX
 """Deletions per group, which outpace additions without stalling the engine."""
+ROW_OVERHEAD_BYTES: Final = 300
+"""The measured share of a row in the indexes and in the unused space of pages."""
 _DAMAGE_CODES: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 _decoder: Final = msgspec.json.Decoder(ExitedProcess)
@@ -190,7 +192,7 @@ class ExitHistory:
 
     def _row(self, exited: ExitedProcess) -> ArchiveRow:
         pid, record = exited.process.pid, msgspec.json.encode(exited)
-        size_bytes = len(record) + self._log_bytes(pid)
+        size_bytes = len(record) + ROW_OVERHEAD_BYTES + self._log_bytes(pid)
         return ArchiveRow(pid, exited.exited_ns, size_bytes, exited.process.name, record)
 
     def _sweep(self, archive: ExitArchive, count_max: int) -> bool:
