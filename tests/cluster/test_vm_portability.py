@@ -17,6 +17,7 @@ from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, VmJob
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.jobs import workdir_transfer
+from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.env_secret_masking import mask
@@ -40,6 +41,8 @@ class Router(SubmissionRouter):
             jobs={},
             reconciler=self.reconciler,
             directories=job.directories,
+            env=EnvEncryption(self.reconciler, ""),
+            files=SimpleNamespace(replicate=returning),
             rewards=SimpleNamespace(streams_of=lambda names: returning(None if names else ())),
             billing=SimpleNamespace(
                 has_daily_limit=lambda account: returning(False),
@@ -150,9 +153,11 @@ def run(job: Job, setup: str, script: str, meanwhile: str = ":", **fields) -> li
     row = submit(job)
     sh(job.directories.unpack(row.sent, "j.1"), script)
     sh(job.home, meanwhile)
-    digest = job.directories.save("j.1").digest
+    digest = job.directories.save("j.1", row.sent).digest
     vm: VmJob = replace(row.vm, **fields)
-    return job.directories.write_back(digest, row.sent, job.home, "j", vm)
+    delivery = job.directories.write_back(digest, row.sent, job.home, "j", vm)
+    assert not delivery.error, "protected paths and conflicts do not fail a job"
+    return delivery.warnings
 
 
 def names(directory: Path) -> list[str]:
