@@ -1,6 +1,7 @@
 """Commands and metrics show a lost connection, a lost lease and nodes that are down."""
 
 import json
+import shutil
 import signal
 from contextlib import ExitStack
 
@@ -123,6 +124,28 @@ def test_node_that_never_joined_says_why(tmp_path):
         assert states(second) == [("a", "refused"), ("a", "unknown")]
         for command in (*LISTS, "node ls"):
             assert "cannot join the cluster" in run(second, command).err
+
+
+@pytest.mark.slow
+def test_cloned_node_and_hung_engine_are_reported(tmp_path):
+    with (
+        LocalServer(tmp_path / "nats") as nats,
+        cluster(tmp_path, "a", url=nats.url) as (a,),
+        ExitStack() as stack,
+    ):
+        a.stop()
+        clone = Member(shutil.copytree(a.state, tmp_path / "clone/a"), nats.url)
+        a.start()
+        await_state(a, "joined")
+        clone.start()
+        stack.callback(clone.stop)
+        await_state(clone, "refused")
+        assert states(clone) == [("a", "refused"), ("a", "unknown")]
+        clone.stop()
+        a.process.send_signal(signal.SIGSTOP)
+        stack.callback(a.process.send_signal, signal.SIGCONT)
+        await_state(a, "no_lease")
+        assert states(a) == [("a", "no_lease")]
 
 
 def test_header_is_bounded():
