@@ -11,9 +11,11 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.nodes import Member, cluster, placing_on, set_draining, tree
-from maxwell.cluster.http.batches import WINDOW_MIN
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.batch_jobs import Batch
+from maxwell.cluster.http.batch_window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
-from maxwell.daemon.rpc.batch_messages import BatchJobExit, SyncBatches
+from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatch, SyncBatches
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from support.money_services import MoneyServices
 from support.program import await_true
@@ -43,6 +45,28 @@ def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
         assert batches.find("w").batch.failed == 1
         batches.drop("w")
         assert batches.sync(request).ended == {state.number}
+
+
+def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
+    row = JobRow(name="w", id="w", home="a", work="{}")
+    state = ClusterBatch("w", 0, "", "", [], 0, 9, startable=True, cancellation=None)
+    batches = [
+        Batch(replace(state, number=n), replace(row, cores=99 if n < 100 else 1))
+        for n in range(260)
+    ]
+    window, claimed = BatchWindow(), []
+    window.resize(2, batches)
+    for batch in batches:
+        window.request(batch)
+    for _ in range(20):
+        for number, index in window.take_turns().items():
+            batches[number].waiting.add(index)
+        assert sum(len(batch.waiting) for batch in batches) == 2 * WINDOW_MIN
+        for batch in (batch for batch in batches[100:] if batch.waiting):
+            claimed.append(batch.state.number)
+            batch.waiting.clear()
+            window.request(batch)
+    assert claimed == [*range(100, 260)] * 2
 
 
 @pytest.mark.extended
@@ -86,7 +110,8 @@ def test_million_queued_jobs_need_little_memory(tmp_path: Path, batches: int) ->
         set_draining(nodes, "a", "b", on=True)
         before = list(map(resident_kib, nodes))
         for number in range(batches):
-            last = client.submit(HELLO, name=f"b{number}", count=10**6 // batches, funds="1 J")
-        await_true("the last batch has a row", lambda: last.info().batch.active)
+            client.submit(HELLO, name=f"b{number}", count=10**6 // batches, funds="1 J")
+        set_draining(nodes, "a", "b", on=False)
+        await_true("jobs run", lambda: client.process(f"b{batches // 10}").info().batch.succeeded)
         added = [resident_kib(node) - kib for node, kib in zip(nodes, before, strict=True)]
         assert max(added) <= 50 << 10

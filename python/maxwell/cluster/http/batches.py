@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core.job_status import is_delivering, process_of, with_cost, with_delivery
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
+from maxwell.cluster.http.batch_window import BatchWindow
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.daemon.rpc import messages
@@ -40,9 +41,6 @@ POLL_INTERVAL_S: Final = 0.5
 """Interval between checks for killed batches and lost nodes, and between retries."""
 KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
-WINDOW_MIN: Final = 16
-WINDOW_MAX: Final = 512
-"""Bounds of the waiting rows that the batches share: two for each core in the cluster."""
 SHARES_AHEAD_MAX: Final = 2_000
 """The number of attempts that all batches together may reserve ahead."""
 FUNDS_RETRIES_PER_S: Final = 50
@@ -71,10 +69,7 @@ class BatchSubmitter:
         self._batches: dict[int, Batch] = {}
         self._jobs: dict[str, BatchJob] = {}
         self._exits: dict[BatchJob, BatchJobExit] = {}
-        self._changed: set[Batch] = set()
-        """The batches that may have room for more rows."""
-        self._window = WINDOW_MIN
-        """The number of waiting rows for each batch."""
+        self._window = BatchWindow()
         self._epoch = 0
         self._polled_ms = 0
         self._underfunded = 0
@@ -130,7 +125,7 @@ class BatchSubmitter:
                 self._drop(batch)
         if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000 and self._batches:
             self._poll()
-        exits, wanted = dict(self._exits), {} if is_full else self._wanted()
+        exits, wanted = dict(self._exits), {} if is_full else self._window.take_turns()
         if not (homes and (is_full or exits or wanted or self._needs_sync)):
             return
         self._needs_sync = False
@@ -151,7 +146,7 @@ class BatchSubmitter:
         if is_full or known != self._batches.keys():
             member.files.batch_templates = [batch.template for batch in self._batches.values()]
             self._resize_window()
-        if self._changed:
+        if response.batches or wanted:
             self._wakeup.set()
         for batch in ended:
             await member.billing.shares.release_range(batch.template)
@@ -164,23 +159,8 @@ class BatchSubmitter:
             self._check(job)
 
     def _resize_window(self) -> None:
-        """Divides the window equally. Each batch gets a row, so that none can block the others."""
         cores = sum(node.cells for node in self._member.reconciler.nodes.values() if node.is_up)
-        queues = sum(bool(batch.state.startable) for batch in self._batches.values())
-        window = max(1, min(max(WINDOW_MIN, 2 * cores), WINDOW_MAX) // max(1, queues))
-        if window > self._window:
-            self._changed.update(self._batches.values())
-        self._window = window
-
-    def _wanted(self) -> dict[int, int]:
-        """Returns `SyncBatches.last_indexes` for the batches that have room for more rows."""
-        changed, self._changed = self._changed, set()
-        freed = {job.batch for job in self._exits}
-        return {
-            batch.state.number: batch.state.last_index + self._window - len(batch.waiting)
-            for batch in changed | freed
-            if (batch.state.startable or batch in freed) and 2 * len(batch.waiting) <= self._window
-        }
+        self._window.resize(cores, self._batches.values())
 
     async def _refund(self, exited: list[BatchJob]) -> None:
         """Refunds unused shares first, so that the balance is final when a batch ends."""
@@ -208,7 +188,8 @@ class BatchSubmitter:
                 self._check(job)
         if is_cancelled:
             self._polled_ms = 0
-        self._changed.add(batch)
+        if state.startable:
+            self._window.request(batch)
 
     def _forget(self, job: BatchJob) -> None:
         if job.task is not None:
@@ -223,7 +204,6 @@ class BatchSubmitter:
         for job in list(batch.jobs.values()):
             self._forget(job)
         del self._batches[batch.state.number]
-        self._changed.discard(batch)
 
     # Following jobs.
 
@@ -246,7 +226,8 @@ class BatchSubmitter:
             batch.waiting.add(job.index)
         elif job.index in batch.waiting:
             batch.waiting.remove(job.index)
-            self._changed.add(batch)
+            if batch.state.startable:
+                self._window.request(batch)
             self._wakeup.set()
         if self._is_over(row):
             status = with_delivery(process_of(row), row, self._locator.is_up)
@@ -276,6 +257,7 @@ class BatchSubmitter:
         result = BatchJobExit(state.name, state.number, job.index, status, cancellation)
         self._exits.setdefault(job, result)
         job.batch.waiting.discard(job.index)
+        self._window.request(job.batch)  # The same transaction can refill the slot.
         self._wakeup.set()
 
     async def _kill(self, row: JobRow, reason: str) -> None:
