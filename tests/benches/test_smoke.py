@@ -51,7 +51,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "wakeup"]
-    assert [path.stem for path in BENCHES] == names
+    assert [path.stem for path in BENCHES] == sorted(names)
 
 
 @pytest.mark.native
