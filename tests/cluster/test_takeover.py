@@ -288,7 +288,7 @@ def test_paused_home_learns_what_its_adopter_did(tmp_path):
         set_draining([a, b, c], "a", on=True)
         a.client.submit(
             "samples:sleeper.wasm",
-            args=["300"],
+            args=["1"],
             name="sweep",
             count=20,
             parallel=2,

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from conformance import only
-from conformance.deployment import cli, output_of
+from conformance.deployment import Deployment, cli, output_of
 from conformance.job import Job
 from conformance.modes import NodeMode
 from conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
@@ -189,3 +189,20 @@ def test_running_job_is_warned_that_a_new_limit_misses_unpriced_models(private_m
     warnings = mode.wait(run).warnings
     assert warnings.count("daily limit does not count") == 1
     assert "llama3.2 has no price" in warnings
+
+
+@pytest.mark.extended
+@only("cluster")
+def test_limit_and_spending_survive_a_takeover(private_mode):
+    mode = private_mode()
+    home, worker = (
+        NodeMode(mode.root, mode.provider, Deployment(node, node))
+        for node in (mode.home, mode.worker)
+    )
+    open_team(home, "--spend-max", "0.055USD/day")
+    home.run(cents(3)).verify("finished")
+    mode.home.stop()
+    mode.worker.request("node", "rm", "home")
+    await_true("the worker has the account", lambda: "team" in mode.worker.request("account", "ls"))
+    verify_refused(worker.run(cents(8)))
+    assert 50_000 <= int(team(worker)["spent_today_microusd"]) <= 55_000
