@@ -4,7 +4,7 @@ import pytest
 
 from cluster.nodes import cluster
 from maxwell.api.models import NewGrant
-from maxwell.errors import GrantError, NodeError
+from maxwell.errors import NodeError
 from support.program import await_true
 from support.program import maxwell as cli
 
@@ -34,6 +34,9 @@ def test_removed_node_is_ignored_until_it_rejoins(tmp_path):
         def run(member, *arguments):
             return cli(*arguments, "--node", str(member.state), cwd=tmp_path)
 
+        def holders(member):
+            return [grant.node for grant in member.client.grants()]
+
         grant = a.client.make_grant(NewGrant(energy="1 J", account="default@c")).grant
         for name, message in (("a", "is up"), ("c", "is up"), ("d", "not found")):
             rejected = run(a, "node", "rm", name)
@@ -53,15 +56,13 @@ def test_removed_node_is_ignored_until_it_rejoins(tmp_path):
         await_true("b is back", lambda: a.nodes()["b"].state == "up")
         for member in (a, b):
             assert warning not in run(member, "report").err
-            for account in ("typo", "default@c"):
-                with pytest.raises(NodeError) as raised:
-                    member.client.fund_account(account, "1 J")
-                assert raised.value.code == "MX2002"
-            with pytest.raises((GrantError, NodeError)) as raised:
-                member.client.revoke_grant(grant.id)
-            assert raised.value.code != "MX2031"
+            with pytest.raises(NodeError) as raised:
+                member.client.fund_account("typo", "1 J")
+            assert raised.value.code == "MX2002"
+            await_true("a holds the grant", lambda m=member: holders(m) == ["a"])
 
         c.start()
         c.await_joined()
         await_true("c is listed", lambda: "c" in a.nodes())
+        await_true("c holds the grant", lambda: holders(a) == ["c"])
         assert a.client.revoke_grant(grant.id).node == "c"

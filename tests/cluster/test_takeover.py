@@ -3,10 +3,13 @@
 import asyncio
 import json
 import os
+import secrets
 import shutil
 import signal
+import sqlite3
 import zlib
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from datetime import UTC, datetime
 
 import nats
 import pytest
@@ -14,7 +17,7 @@ import pytest
 import maxwell
 from cluster.nodes import cluster, set_draining, tree
 from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import read_connection_info
+from maxwell.api.state_dir import DATABASE_FILE, read_connection_info
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
@@ -48,20 +51,17 @@ def account(member, name):
     return next((one for one in member.client.accounts() if one.name == name), None)
 
 
-def await_holder(holder, *observers, name="lab"):
-    def is_held():
+def await_holder(holder, *observers, home="a"):
+    """Waits until every node sends changes to the home's accounts to `holder`."""
+
+    def is_held(member):
         with suppress(NodeError):
-            found = [m.client.limit_account(name, limit(m)) for m in (holder, *observers)]
-            listed = [account(m, name) for m in (holder, *observers)]
-            return all(one and one.node == holder.name for one in (*found, *listed))
+            lab = account(member, "lab")
+            if lab and lab.node == holder.name:
+                return member.client.limit_account(f"default@{home}", None).node == holder.name
         return False
 
-    def limit(member):
-        if (listed := account(member, name)) is None or listed.node != holder.name:
-            raise NodeError("not yet")
-        return listed.daily_spend_max_microusd and f"${listed.daily_spend_max_microusd / 1e6}/day"
-
-    await_true(f"{holder.name} holds {name}", is_held)
+    await_true(f"{holder.name} holds lab", lambda: all(map(is_held, (holder, *observers))))
 
 
 def retire(member, survivor):
@@ -356,8 +356,53 @@ def test_renamed_node_has_its_accounts_once(tmp_path):
         a.name = "z"
         a.start("--budget", "100kJ", "--name", "z")
         a.await_joined()
-        await_holder(a, b)
+        await_holder(a, b, home="z")
         assert lab_total(b) == 1_001 * J
         retire(a, b)
-        await_holder(b)
+        await_holder(b, home="z")
         assert b.client.supply().held_credits == 2 * BUDGET
+
+
+@pytest.mark.slow
+def test_pinned_job_pauses_at_half_of_its_account_while_nats_hangs(tmp_path):
+    with LocalServer(tmp_path / "nats") as server, nodes(tmp_path, "a", url=server.url) as (a,):
+        a.client.open_account("lab", funds="80 J")
+        gate = tmp_path / "gate"
+        os.mkfifo(gate)
+        job = a.client.submit(
+            ["sh", "-c", f"cat {gate}; {SPIN[2]}"], account="lab", funds="5 J", top_up=True
+        )
+        a.client.limit_account("lab", None)  # Waits until the job is replicated.
+        server.signal(signal.SIGSTOP)
+        try:
+            gate.write_text("")
+            await_true("the job is paused", lambda: PAUSED_WARNING in job.info().warnings)
+            assert 40 * J <= job.info().paid_credits < 50 * J
+        finally:
+            server.signal(signal.SIGCONT)
+        ended = job.wait()
+        assert ended.paid_credits > 70 * J
+        assert PAUSED_WARNING not in ended.warnings
+
+
+@pytest.mark.slow
+def test_largest_usage_history_moves_and_returns(tmp_path):
+    def count(member):
+        with closing(sqlite3.connect(member.state / DATABASE_FILE)) as database:
+            return database.execute("SELECT count(*) FROM usage").fetchone()[0]
+
+    with nodes(tmp_path, "ab") as (a, b):
+        a.stop()
+        day = datetime.now(UTC).date()
+        keys = [f"{day} {secrets.token_hex(8)}" for _ in range(99_000)]
+        with closing(sqlite3.connect(a.state / DATABASE_FILE)) as database, database:
+            rows = ((key, b'{"paid_credits":1}') for key in keys)
+            database.executemany("INSERT INTO usage VALUES (?, ?)", rows)
+        restart(a)
+        a.client.open_account("lab")
+        retire(a, b)
+        await_holder(b)
+        assert count(b) == len(keys)
+        restart(a)
+        await_holder(a, b)
+        assert (count(a), count(b)) == (len(keys), 0)

@@ -301,13 +301,13 @@ def test_two_tenants_get_results_and_an_exact_bill_when_a_node_is_killed(tmp_pat
             assert report.code == 0, report.err
             for name in projects:
                 rows = [row for row in json.loads(report.out) if row["account"] == name]
-                paid, earned, reserved = (
+                paid, earned, income, reserved = (
                     sum(int(row[f"{key}_credits"]) for row in rows)
-                    for key in ("paid", "earned", "reserved")
+                    for key in ("paid", "earned", "basic_income", "reserved")
                 )
                 assert paid > 0
                 assert reserved == reservations * 150_000_000
-                assert opening - balances(member)[name] == paid - earned + reserved, rows
+                assert opening - balances(member)[name] == paid - earned - income + reserved, rows
 
         check_report(a, reservations=2)
         c.start()

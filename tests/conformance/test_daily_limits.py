@@ -204,5 +204,5 @@ def test_limit_and_spending_survive_a_takeover(private_mode):
     mode.home.stop()
     mode.worker.request("node", "rm", "home")
     await_true("the worker has the account", lambda: "team" in mode.worker.request("account", "ls"))
-    verify_refused(worker.run(cents(8)))
+    worker.run(cents(8)).verify("bankrupt", "spend_max")
     assert 50_000 <= int(team(worker)["spent_today_microusd"]) <= 55_000

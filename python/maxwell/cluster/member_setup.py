@@ -47,7 +47,7 @@ def join(
         uploads: the upload store.
     """
     member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
-    ledger = member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms)
+    ledger = member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms, member.wake)
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)

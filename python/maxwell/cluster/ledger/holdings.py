@@ -73,7 +73,7 @@ class Holdings:
             await self.request(rpc.SetHolding(home, first))
         await self.flush({home: head})
 
-    async def claim(self, home: str, head: Head) -> None:
+    async def claim(self, home: str, head: Head, *, is_removed: bool = False) -> None:
         """Fences a ledger's holder and imports the ledger. The holder must be down."""
         key = self.key_of(home)
         bases = head.bases | {head.term: head.version} if head.is_home else head.bases
@@ -88,7 +88,9 @@ class Holdings:
         if (head.holder, head.epoch) != (self._name, self.epoch) or head.term == ours.term:
             claimed = replace(self._signed(home, head), term=head.term + 1, bases=bases)
             head = await self.store.commit(key, head, claimed)
-        holding = Holding(key, head.lineage, head.term, head.version.sequence)
+        holding = Holding(
+            key, head.lineage, head.term, head.version.sequence, is_removed=is_removed
+        )
         self.losses += home == OWN
         await self.request(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
         if self.held.get(home) == holding:

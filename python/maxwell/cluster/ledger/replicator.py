@@ -42,9 +42,14 @@ class LedgerReplicator:
     """Replicates the ledgers that this node holds, once every member supports it."""
 
     def __init__(
-        self, reconciler: Reconciler, engine: EngineClient, now_ms: Callable[[], int]
+        self,
+        reconciler: Reconciler,
+        engine: EngineClient,
+        now_ms: Callable[[], int],
+        wake: Callable[[], None],
     ) -> None:
         self._reconciler, self._engine, self._now_ms = reconciler, engine, now_ms
+        self._wake_member = wake
         self._holdings = Holdings(reconciler.name, engine)
         self._takeover = Takeover(reconciler, self._holdings)
         self._wakeup = asyncio.Event()
@@ -152,6 +157,7 @@ class LedgerReplicator:
         if adopted != reconciler.metrics.adopted:
             reconciler.metrics = replace(reconciler.metrics, adopted=adopted)
             reconciler.request_heartbeat()
+            self._wake_member()
 
     @asynccontextmanager
     async def _replicated(self, operation: messages.Operation) -> AsyncGenerator[None]:

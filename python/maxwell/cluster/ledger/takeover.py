@@ -67,7 +67,9 @@ class Takeover:
             if not head.revision:
                 self._next_check_s[home] = time.monotonic() + RECHECK_S
             elif self._is_vacant(head, grace_s=RESTART_S) or self._has_forgotten(head, home):
-                await holdings.claim(home, head)
+                await holdings.claim(
+                    home, head, is_removed=home in nodes and nodes[home].is_removed
+                )
 
     def _is_back(self, home: str) -> bool:
         """Returns whether a home's state directory is in the cluster, under any name."""
