@@ -1,6 +1,6 @@
 """The cluster state stored in JetStream: one row per node and one per job.
 
-Rows change only by compare-and-set. Balances are stored in each node's state database instead.
+Rows change only by compare-and-set. `maxwell.cluster.ledger` replicates the balances.
 """
 
 from __future__ import annotations

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 WATCH_TIMEOUT_S: Final = 1.0
 """Maximum wait for an acknowledged write to appear in the subscription to store updates."""
 READ_TIMEOUT_S: Final = 3.0
+FIRST_SYNC_MS: Final = 10_000
+"""How long after start-up lookups wait for the cluster's rows."""
 FOLLOW_S_MIN: Final = 0.05
 FOLLOW_S_MAX: Final = 2.0
 """Bounds of the growing interval at which a waiting client's node reads another node's job."""
@@ -49,6 +51,7 @@ class RowSync:
         self._waiters: dict[str, set[asyncio.Event]] = {}
         """The waiting tasks by job name. Those under the empty name wake on every change."""
         self._membership_changes = 0
+        self._sync_due_ms = member.now_ms() + FIRST_SYNC_MS
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
 
@@ -182,6 +185,11 @@ class RowSync:
 
     async def find_job(self, name: str) -> JobRow | None:
         """Like `load_job`, but returns the cached row while the cluster is unreachable."""
+        # Just after a restart, the engine's last attempt would pass for the job's status.
+        await self.wait_until(
+            lambda: self.store is not None and self.store.is_synced,
+            timeout_s=(self._sync_due_ms - self._member.now_ms()) / 1_000,
+        )
         if self._member.is_connected:
             with suppress(NodeError):
                 await self.load_job(name)
