@@ -6,6 +6,7 @@ balances by itself. Adopted accounts receive no share of this node's income.
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -141,12 +142,14 @@ def _lost(status: Process, node: str) -> Process:
         status = replace(
             status, batch=replace(batch, queued=0, active=0, failed=failed, cancelled=cancelled)
         )
+    age = datetime.now(UTC) - datetime.fromisoformat(status.submitted_at)
     return replace(
         status,
         state="dead",
         outcome="lost",
         cause="node_lost",
-        reason=f"it was pinned to node {node}, which went down",
+        reason=f"it was pinned to node {node}, which went down without reporting its usage",
+        age_ms=max(status.age_ms, int(age.total_seconds() * 1_000)),
         balance_credits=0,
         power_mw=0,
         bankrupt_in_ms=None,
