@@ -123,11 +123,11 @@ def test_vm_starts_at_home_and_moves_only_to_nodes_with_its_providers(job):
     home = replace(reconciler.metrics, price_ppm=9_000_000, providers=("openai",))
     reconciler.metrics = reconciler.nodes["a"] = home
     row = submit(job, router)
-    reconciler.nodes["b"] = replace(peer, providers=("openai",))
+    reconciler.on_node_update(replace(peer, providers=("openai",)), 1, 0)
     assert reconciler.pick_node(row) == "a"
     reconciler.is_draining = True
     assert reconciler.pick_node(row) == "b"
-    reconciler.nodes["b"] = peer
+    reconciler.on_node_update(peer, 2, 0)
     assert reconciler.pick_node(row) == ""
 
 
