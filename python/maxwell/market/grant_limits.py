@@ -48,6 +48,7 @@ class Allowances:
 
     Attributes:
         changed: names of the allowances modified since the last `take_changes`.
+        needs_commit: whether those changes include a revocation.
         payers: maps each grant to the account that funded it.
         withheld_uj: the part of an adopted grant's energy limit that its home may have used.
         withheld_microusd: the same for its dollar limit.
@@ -58,6 +59,7 @@ class Allowances:
         self._by_root: dict[str, dict[str, None]] = {}
         """Maps each root grant to its own name and its sub-grants' names, in creation order."""
         self.changed: set[str] = set()
+        self.needs_commit = False
         self.payers: dict[str, str] = {}
         self.withheld_uj: dict[str, int] = {}
         self.withheld_microusd: dict[str, int] = {}
@@ -76,7 +78,7 @@ class Allowances:
 
     def take_changes(self) -> dict[str, Allowance | None]:
         """Returns the allowances modified since the last call; None marks a deletion."""
-        changed, self.changed = self.changed, set()
+        changed, self.changed, self.needs_commit = self.changed, set(), False
         return {name: self._by_name.get(name) for name in changed}
 
     def __contains__(self, name: object) -> bool:
@@ -162,7 +164,7 @@ class Allowances:
 
     def revoke(self, name: str) -> None:
         """Revokes an allowance, which also invalidates its descendants."""
-        self[name].is_revoked = True
+        self[name].is_revoked = self.needs_commit = True
         self.changed.add(name)
 
     def lead_s(self, root: str) -> int:

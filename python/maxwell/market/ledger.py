@@ -765,7 +765,7 @@ class Ledger:
     @property
     def is_binding(self) -> bool:
         """Whether the pending changes must be durable before they are acknowledged."""
-        return self._book.needs_commit or self.daily_limits.needs_commit
+        return self._book.needs_commit or self.daily_limits.needs_commit or self.grants.needs_commit
 
     def take_changes(self) -> dict[Key, int | None]:
         """Returns the balances modified since the last call; None marks a closed balance."""
