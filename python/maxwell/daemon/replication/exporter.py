@@ -155,7 +155,7 @@ class LedgerExporter:
         config = template.config
         public = replace(config, account=replica_name(config.account), env=(), guest_env=())
         if not template.cluster_job:
-            public = replace(public, command=config.command[:1], args=())
+            public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
         return home, f"batches/{config.name}", replace(template, config=public)
 
@@ -164,20 +164,21 @@ class LedgerExporter:
         return home, f"cursors/{key.partition('/')[2]}", cursor
 
     def _result(self, _number: int, status: Process) -> _Row:
-        public = replace(status, account=replica_name(status.account), node=msgspec.UNSET)
-        return status.node or self.home_of(status.account), f"results/{status.name}", public
+        home = status.node or self.home_of(status.account)
+        return home, f"results/{status.name}", _public(status)
 
     def _pinned(self, _number: int, row: ProcessRow) -> _Row:
         config = row.config
         entry = self._engine.processes.by_name.get(config.name)
         if entry is None or entry.epoch or config.batch:
             return None
-        # The arguments of a pinned job stay on its node.
-        status = process_status(entry)
-        public = replace(
-            status, account=replica_name(config.account), what=status.what.split(" ")[0]
-        )
-        return self.home_of(config.account), f"pinned/{config.name}", public
+        return self.home_of(config.account), f"pinned/{config.name}", _public(process_status(entry))
+
+
+def _public(status: Process) -> Process:
+    """Omits the arguments, because those of pinned work must stay on its node."""
+    account, program = replica_name(status.account), status.what.partition(" ")[0]
+    return replace(status, account=account, what=program, node=msgspec.UNSET)
 
 
 def _verbatim(key: str, value: bytes) -> _Row:
