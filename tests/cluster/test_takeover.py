@@ -406,3 +406,72 @@ def test_largest_usage_history_moves_and_returns(tmp_path):
         restart(a)
         await_holder(a, b)
         assert (count(a), count(b)) == (len(keys), 0)
+
+
+def test_replica_has_each_acknowledged_revocation_and_no_arguments(tmp_path):
+    def replica():
+        return b"".join(value for _, value in stored(server.url).values())
+
+    with LocalServer(tmp_path / "nats") as server, nodes(tmp_path, "a", url=server.url) as (a,):
+        a.client.submit(["true", "hunter2"], name="sweep", count=2, parallel=1).wait()
+        token = a.client.make_grant(NewGrant(energy="10 J")).token
+        for count in range(1, 4):
+            a.client.revoke_grant(narrow(token, Terms(energy_uj=count * J)))
+            assert replica().count(b'"is_revoked":true') >= count
+        assert b"results/sweep" in replica()
+        assert b"hunter2" not in replica()
+
+
+@pytest.mark.slow
+def test_client_that_resubmits_does_not_keep_the_ledger_from_its_home(tmp_path):
+    def submit():
+        with suppress(NodeError):
+            return client.submit("samples:sleeper.wasm", args=["600000"], funds="1 J")
+
+    with nodes(tmp_path, "ab") as (a, b):
+        a.client.open_account("lab", funds="1 kJ")
+        token = a.client.make_grant(NewGrant(energy="100 J", account="lab")).token
+        retire(a, b)
+        await_holder(b)
+        with tenant(b, token) as client:
+            job = submit()
+            a.start()
+            assert job.wait().outcome == "killed"
+            submit()  # This is refused, or runs on node a.
+        a.await_joined()
+        await_holder(a, b)
+        assert [p.node for p in b.client.processes(ended=True)].count("b") == 1
+
+
+@pytest.mark.slow
+def test_overdraft_stops_only_the_active_jobs_of_a_pinned_batch(tmp_path):
+    with LocalServer(tmp_path / "nats") as server, nodes(tmp_path, "ab", url=server.url) as (a, b):
+        a.client.open_account("lab", funds="1 kJ")
+        retire(a, b)
+        await_holder(b)
+        b.client.make_grant(NewGrant(energy="800 J", account="lab"))
+        server.close()
+        a.start()
+        await_true("a has started", lambda: read_connection_info(a.state) is not None)
+        terms = {"account": "lab", "funds": "500 J", "count": 20, "parallel": 1}
+        batch = a.client.submit(["sleep", "600"], **terms)
+        server.start()
+        ended = batch.wait()
+        assert (ended.outcome, ended.batch.cancelled) == ("bankrupt", 18)
+
+
+@pytest.mark.slow
+def test_adopted_batch_waits_for_the_credits_of_its_home(tmp_path):
+    with nodes(tmp_path, "ab") as (a, b):
+        a.client.open_account("lab", funds="10.3 J")
+        set_draining([a, b], "a", "b", on=True)
+        terms = {"account": "lab", "funds": "2 J", "count": 5, "parallel": 1}
+        a.client.submit("samples:leech.wasm", name="sweep", **terms)
+        a.stop()
+        await_holder(b)
+        set_draining([b], "b", on=False)
+        # The last job needs the credits that are withheld for node a.
+        await_true("b continues it", lambda: not b.client.process("sweep").info().batch.queued)
+        restart(a)
+        await_holder(a, b)
+        assert a.client.process("sweep").wait().outcome == "finished"

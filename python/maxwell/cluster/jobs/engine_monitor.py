@@ -73,8 +73,8 @@ class EngineMonitor:
         while True:
             self._has_processes.clear()
             with suppress(MaxwellError):
-                listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
-                processes = [p for p in listing.processes if not p.batch]
+                request = messages.ListProcesses(batches=False)
+                processes = (await self._engine.request(request, messages.ProcessList)).processes
             before, sleeping = sleeping, {p.pid for p in processes if self._is_sleeping(p)}
             loads = {
                 p.name: ProcessLoad(p.pid, p.pid in before and p.pid in sleeping, p.memory_bytes)

@@ -36,6 +36,8 @@ STALL_S: Final = 2.0
 """A node counts as offline once a change has waited this long for replication."""
 GUARD_INTERVAL_S: Final = 0.05
 """Minimum interval between checks of an offline node's spending."""
+MOVE_S: Final = 5.0
+"""A ledger pays for new jobs again if the request to move it is not repeated within this time."""
 _MOVED: Final = ExitStatus("killed", "kill_requested", "its account moved to another node")
 _SPENT: Final = ExitStatus("bankrupt", "budget_exhausted", "its account was spent on another node")
 
@@ -87,6 +89,21 @@ class LedgerService:
         """The time of the oldest change that was exported but not confirmed."""
         self._guarded_s = 0.0
         self._is_member = False
+        self._moving_until_s: dict[str, float] = {}
+
+    def is_moving(self, home: str) -> bool:
+        """Returns whether a ledger's move waits for jobs to exit, so that none may replace them."""
+        return home in self._moving_until_s and time.monotonic() < self._moving_until_s[home]
+
+    def check_can_pay(self, processes: Iterable[ProcessConfig]) -> None:
+        """Raises `NodeError` (MX2030) if a new process would delay the move of a ledger."""
+        for process in processes if self._moving_until_s else ():
+            if self.is_moving(self._exporter.home_of(process.account)):
+                raise NodeError(
+                    f"cannot submit {process.name!r} while its account returns to its home node",
+                    code="MX2030",
+                    hint="try again in a few seconds",
+                )
 
     def join(self) -> None:
         """Starts to limit spending while offline. A node outside a cluster has no such limit."""
@@ -187,7 +204,9 @@ class LedgerService:
         merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
         # Their jobs' unspent balances cover the overdraft.
         if self._stop_jobs(lambda account: root_of(account) in overdrawn, _SPENT):
+            self._moving_until_s[home] = time.monotonic() + MOVE_S
             return
+        self._moving_until_s.pop(home, None)
         self._importer.apply(home, ours, merged)
         self._importer.apply_batches(home, base, ours, theirs, source=request.source)
         extras = {f"issuers/{key}": encode(True) for key in ours.issuers | theirs.issuers}
@@ -208,7 +227,9 @@ class LedgerService:
         if self._stop_jobs(is_paid_by_home, _MOVED) or any(
             is_paid_by_home(job.account) for job in self._processes()
         ):
+            self._moving_until_s[home] = time.monotonic() + MOVE_S
             return {}
+        self._moving_until_s.pop(home, None)
         rows = self._snapshot(home)
         self._importer.remove(home, decode_replica(rows))
         del self._holdings[home], self._persistent.holdings[home]

@@ -42,7 +42,9 @@ class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
     all: bool = False
     """Whether to include retained exited processes."""
     prefix: str = ""
-    """Omits the jobs whose names start differently. Batches are always listed."""
+    """Omits the jobs whose names start differently."""
+    batches: bool = True
+    """Whether to list the batches themselves, whatever their names."""
 
 
 class GetProcess(msgspec.Struct, frozen=True, tag="find"):

@@ -275,7 +275,8 @@ class RequestDispatcher:
             for number in self._engine.inputs.take_unblocked():
                 self._respond(number, messages.Done())
         self._publish_and_reap()
-        self.batches.poll(is_writable=self.storage_error is None)
+        is_moving = self.ledgers.is_moving(ledger_messages.OWN)
+        self.batches.poll(is_writable=self.storage_error is None and not is_moving)
         if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
             self._resources.remove_unused_models(self._submissions.is_active)
 
@@ -375,14 +376,16 @@ class RequestDispatcher:
     def _execute(self, number: int, operation: messages.Operation) -> messages.Result | None:
         match operation:
             case messages.Submit():
+                self.ledgers.check_can_pay(operation.processes)
                 return self._submissions.submit(number, operation)
             case batch_messages.SyncBatches():
                 return self.batches.sync(operation)
             case messages.ListProcesses(all=include_exited, prefix=prefix):
                 active = self._engine.processes.by_name
                 exited = self._exited.statuses(prefix, active) if include_exited else []
-                batches = self.batches.statuses(include_finished=include_exited)
-                listed = batches + exited + self._active_statuses(prefix)
+                listed = exited + self._active_statuses(prefix)
+                if operation.batches:
+                    listed = self.batches.statuses(include_finished=include_exited) + listed
                 return messages.ProcessList(with_batch_totals(listed))
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
