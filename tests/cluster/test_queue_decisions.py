@@ -111,6 +111,19 @@ def test_returned_home_node_claims_nothing_until_it_has_its_accounts():
     assert cluster.running == {"a": "n0"}
 
 
+@pytest.mark.parametrize(("agent_bytes", "large_jobs"), [(1 << 20, 1), (3 * GIB, 0)])
+def test_jobs_that_lack_memory_do_not_block_a_node(agent_bytes, large_jobs):
+    cluster = Quiet(1)
+    core = cluster.nodes[0].core
+    cluster.add("agent")
+    load = ProcessLoad(core.attempts["agent"].pid, is_idle=True, memory_bytes=agent_bytes)
+    core.capacity.on_sample({"agent": load}, 4 * GIB - agent_bytes)
+    cluster.add("big-1", "big-2", "big-3", batch="big", memory_bytes=4 * GIB)
+    cluster.add("tiny")
+    assert "tiny" in cluster.running
+    assert len(cluster.running) == 2 + large_jobs
+
+
 def test_lost_queue_message_is_replaced():
     cluster = Quiet(1)
     cluster.add(*"abc")

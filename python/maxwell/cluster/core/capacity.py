@@ -36,6 +36,8 @@ class Free(NamedTuple):
     unshared_cores: int
     """The cores that would be free even if every sleeping job woke up."""
     memory_bytes: int
+    promised_bytes: int
+    """The part of it that jobs may still use within their limits."""
 
 
 class Capacity:
@@ -87,18 +89,24 @@ class Capacity:
         free_bytes = self._leases.metrics.memory_bytes - used_bytes
         if self._available_bytes is not None:
             free_bytes = min(free_bytes, self._available_bytes)
-        return Free(self.cores - busy, unshared - jobs, free_bytes - promised_bytes)
+        return Free(self.cores - busy, unshared - jobs, free_bytes, promised_bytes)
 
     def fits(self, cores: int, memory_bytes: int, free: Free) -> bool:
         """Returns whether a job's needs are free.
 
-        A limit is only an upper bound, so a node without jobs also takes one whose limit is higher
-        than its free memory.
+        A limit is only an upper bound, and could be more than a node ever has free. The first job
+        with a limit therefore needs at most half of the node's memory, or none on an empty node.
         """
+        total_bytes = self._leases.metrics.memory_bytes
         if cores and free.cores < cores:
             return False
-        needed_bytes = max(FREE_BYTES_MIN, memory_bytes if any(self._jobs()) else 0)
-        return not self._leases.metrics.memory_bytes or free.memory_bytes >= needed_bytes
+        if not total_bytes:
+            return True
+        if not memory_bytes or not (self._loads or any(self._jobs())):
+            return free.memory_bytes >= FREE_BYTES_MIN
+        if not any(row.memory_bytes for row, _ in self._jobs()):
+            memory_bytes = min(memory_bytes, total_bytes // 2)
+        return free.memory_bytes - free.promised_bytes >= memory_bytes
 
     def _jobs(self) -> Iterator[tuple[JobRow, ProcessLoad | None]]:
         for row in self.claimed.values():

@@ -28,6 +28,7 @@ DELIVERIES_MAX: Final = 4
 """After this many deliveries, a job that did not fit is offered to one node, which makes room."""
 HOLD_MS: Final = 30_000
 """How long that node has, before the job returns to the queue."""
+SKIPPED_MAX: Final = 16
 STALL_MS: Final = 60_000
 """If no job leaves the queue for this long, the oldest starts without free cores.
 
@@ -56,6 +57,8 @@ class JobQueue:
         self._published: dict[str, ObservedRevision] = {}
         self._moved_ms = 0
         """When a job that this node coordinates last left the queue."""
+        self.skipped: Final[dict[str, None]] = {}
+        """The jobs that this node had no memory for. It claims them as soon as it has."""
         self.held: Final[set[str]] = set()
         """The jobs that wait for room on this node. It takes no others meanwhile."""
 
@@ -87,13 +90,24 @@ class JobQueue:
         local = self._members.nodes[self._members.name]
         target = local.name if assignment.is_eligible(row, local) else assignment.choose_node(row)
         if target == local.name:
+            if not self._has_memory(row):
+                self.skipped[name] = None
+                if len(self.skipped) > SKIPPED_MAX:
+                    self.skipped.popitem()
+                return []  # It goes to the back of the queue when it is published again.
             self.held.add(name)
         return [assignment.offer(row, target=target)] if target else []
+
+    def _has_memory(self, row: JobRow) -> bool:
+        """Returns whether a job lacks only cores. Sleeping jobs can keep their memory for days."""
+        return self._capacity.fits(0, row.memory_bytes, self._capacity.free())
 
     def track(self, name: str, row: JobRow | None, now_ms: int) -> bool:
         """Returns whether a job is queued, and forgets it otherwise."""
         self.held.discard(name)
         is_queued = row is not None and row.state == "waiting" and self._assignment.is_queued(row)
+        if not is_queued:
+            self.skipped.pop(name, None)
         if not (is_queued and row and row.home in self._members.ring.homes):
             self._published.pop(name, None)
             if self._assignment.queued.pop(name, None) is not None:
@@ -103,6 +117,9 @@ class JobQueue:
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Advances a queued job that was offered to this node, or that this node coordinates."""
         members, assignment = self._members, self._assignment
+        if row.name in self.skipped and not row.node and assignment.can_claim(row):
+            actions.append(assignment.claim(row))
+            return
         # Without a reservation, only the home node can run a job.
         target = members.nodes.get(row.node or ("" if row.grants else row.home))
         is_open = target is not None and assignment.is_eligible(row, target)
@@ -110,7 +127,8 @@ class JobQueue:
             if assignment.can_claim(row):
                 actions.append(assignment.claim(row))
                 return
-            self.held.add(row.name)
+            if self._has_memory(row):
+                self.held.add(row.name)
         if row.home not in members.ring.homes:
             return
         seen = self._cache.seen[row.name]

@@ -15,7 +15,7 @@ from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
 from maxwell.records.attempts import AttemptHistory
-from maxwell.units import format_energy
+from maxwell.units import format_bytes, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,6 +45,9 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     detail = f"; {row.reason}" if row.reason else ""
     with suppress(msgspec.DecodeError):  # The field holds either text or an encoded error.
         detail = f"; last start failure: {decode_error(row.reason).message}"
+    needs = [f"{row.cores or 'all'} free cores" if row.cores != 1 else "a free core"]
+    needs += [f"{format_bytes(row.memory_bytes)} of free memory"] if row.memory_bytes else []
+    detail = f" with {' and '.join(needs)}{detail}"
     return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
 
 

@@ -259,8 +259,8 @@ class Reconciler:
         if now_ms - self._swept_ms >= SWEEP_MS:
             self._swept_ms = now_ms
             self._sweep(now_ms, actions)
-        if self.queue.held and self.capacity.free().cores > 0:
-            cache.dirty.update(self.queue.held)
+        if (self.queue.held or self.queue.skipped) and self.capacity.free().cores > 0:
+            cache.dirty.update(self.queue.held, self.queue.skipped)
         for name in cache.take_dirty(now_ms):
             self._reconcile_job(name, now_ms, actions)
         return actions
