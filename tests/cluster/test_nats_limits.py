@@ -12,13 +12,14 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from nats.errors import Error as NatsError
 from starlette.responses import Response
 
 from cluster.nodes import cluster
-from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.actions import WriteJob, WriteNode
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.transport import jetstream
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore, connect
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
@@ -124,6 +125,24 @@ def test_job_size_limit_counts_encoded_bytes(tmp_path: Path) -> None:
         for argument in ("漢" * 40_000, '"' * 20_000):
             with pytest.raises(ConfigError, match="exceed 256 KiB"):
                 a.client.submit(["true", *[argument] * 5], carry=True, cwd=str(directory))
+
+
+@pytest.mark.parametrize("name", ["j", "lost-creation"])
+def test_loss_of_the_last_job_write_counts_as_a_rollback(tmp_path: Path, name: str) -> None:
+    async def check(url: str) -> None:
+        client, rollbacks = await connect(url, "a"), []
+        store = ClusterStore(client, print, print, lambda: rollbacks.append(True))
+        await store.open()
+        await store.write(WriteNode(NodeRow(name="a", id="a", epoch=1), 0))
+        assert await store.write(WriteJob(JOB, 0)) == 2
+        assert await store.write(WriteJob(replace(JOB, name=name), 3)) is None
+        with suppress(NatsError):
+            await store._check_revision()
+        await client.close()
+        assert rollbacks
+
+    with LocalServer(tmp_path) as server:
+        asyncio.run(check(server.url))
 
 
 def test_oversized_exit_record_is_truncated(tmp_path: Path) -> None:

@@ -6,6 +6,8 @@ import asyncio
 import logging
 import re
 import secrets
+import time
+from collections import deque
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, cast
 
@@ -165,6 +167,8 @@ class ClusterStore:
         self._restart_watch = asyncio.Event()
         self._needs_load = True
         self._has_lost_writes = False
+        self._heartbeats: deque[tuple[float, int]] = deque(maxlen=64)
+        """When recent heartbeats were sent, and their revisions."""
         self._reads_leader = False
         self._on_expired = on_expired
         self._allows_ttl = False
@@ -253,8 +257,9 @@ class ClusterStore:
         if not self._client.is_connected:
             return None  # The client would buffer the write and send it when it is stale.
         data = row_versions.encode_row(action.row)
+        sent_s = time.clock_gettime(time.CLOCK_BOOTTIME)
         try:
-            return (await self._js.publish(subject, data, headers=headers)).seq
+            revision: int = (await self._js.publish(subject, data, headers=headers)).seq
         except BadRequestError as error:
             if error.err_code == _TOO_LARGE:
                 raise NodeError(
@@ -265,14 +270,10 @@ class ClusterStore:
             if error.err_code not in _WRONG_REVISION:
                 raise
             stored = str(error.description).rpartition("sequence: ")[2]
-            if (
-                kind == "node"
-                and stored.isdigit()
-                and int(stored) < action.last <= self.last_revision
-            ):
-                self._has_lost_writes = True  # A node's row is never deleted.
+            if stored.isdigit() and self._is_lost(kind, int(stored), action.last):
+                self._has_lost_writes = True
                 self._restart_watch.set()
-            if kind == "job" and stored == "0":
+            elif kind == "job" and stored == "0":
                 with suppress(TimeoutError, NatsError):
                     # A rollback also removes keys, but those rows must be restored.
                     seen = self.last_revision
@@ -286,7 +287,18 @@ class ClusterStore:
                     code="MX2034",
                     hint="increase JetStream's `max_file_store`, or use a larger disk",
                 ) from error
-            return None  # The outcome is unknown until the watch delivers the row.
+            return None  # The outcome is unknown until the row is read.
+        if kind == "node":
+            self._heartbeats.append((sent_s, revision))
+        return revision
+
+    def _is_lost(self, kind: str, stored: int, expected: int) -> bool:
+        """Returns whether a key's revision shows that the store has lost a write to it."""
+        if stored or kind == "node":
+            return stored < expected
+        # A job's key also disappears when its delete marker expires, but not this soon.
+        since_s = time.clock_gettime(time.CLOCK_BOOTTIME) - DELETE_MARKER_TTL_S
+        return any(at_s > since_s and revision < expected for at_s, revision in self._heartbeats)
 
     async def announce(self, action: Announce) -> None:
         """Publishes a node's row and its revision under a key that every node watches."""
