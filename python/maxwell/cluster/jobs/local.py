@@ -85,6 +85,7 @@ class LocalJobs:
         self._stopping: dict[tuple[str, int], messages.Kill] = {}
         self._unpacked: set[str] = set()
         """Jobs that may have a working directory on this node."""
+        self._removals: dict[str, asyncio.Task[None]] = {}
         self._failing_since_s: dict[str, float] = {}
         """When this node first failed to prepare each job, by job ID."""
         self._attempts = AttemptJournal(journal_path)
@@ -174,6 +175,8 @@ class LocalJobs:
 
     async def _run(self, row: JobRow) -> None:
         name, fence = row.name, row.fence
+        if name in self._removals:  # A new job with this name gets the same directory.
+            await self._removals[name]
         work = _submission_decoder.decode(row.work)
         bid = (work.process or {}).get("bid_ppm")
         self._bids[name] = bid if isinstance(bid, int) else None
@@ -346,6 +349,10 @@ class LocalJobs:
         node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
         is_lost = process.outcome == "lost" or node_stopped
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
+        if row is not None and name in self._unpacked:
+            self._unpacked.discard(name)
+            self._removals[name] = asyncio.create_task(self._remove_once_accepted(row, fence))
+            self._spawn(self._removals[name])
         await self._clean_up(name, fence)
         is_final = name in self.killed or process.limit_reached
         self.killed.discard(name)
@@ -363,6 +370,21 @@ class LocalJobs:
             event=vm_exit.event,
             results=results.record,
         )
+
+    async def _remove_once_accepted(self, row: JobRow, fence: int) -> None:
+        """Removes an attempt's directory once a crash can no longer make it necessary again."""
+
+        def is_over() -> bool:
+            now = self._reconciler.jobs.get(row.name)
+            is_same = now is not None and (now.id, now.fence) == (row.id, fence)
+            return not (now and is_same and now.state in ("reserved", "running"))
+
+        await self._member.wait_until(is_over, job=row.name)
+        with log_errors(f"cleaning up job {row.name}"):
+            await asyncio.to_thread(
+                self._member.directories.remove, _directory_name(row.name, fence)
+            )
+        del self._removals[row.name]
 
     async def _clean_up(self, name: str, fence: int) -> None:
         """Removes the working directory and local records of one run of a job."""
