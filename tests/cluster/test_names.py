@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from pathlib import Path
 from random import Random
 
@@ -12,7 +13,9 @@ from maxwell.cluster.core.membership import NameClaim
 from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.http.job_registration import spread_out
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
+from maxwell.daemon.name_generator import NameGenerator
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 
@@ -36,6 +39,13 @@ def test_first_name_claim_wins(*, is_first: bool) -> None:
     if isinstance(action, actions.WriteJob):
         assert action.row.state == "ended"
         assert "name 'same' is already in use" in action.row.ending
+
+
+def test_generated_name_needs_few_reads():
+    names = spread_out(NameGenerator().candidates("j"), {"j", "j-2"})
+    numbers = [int(name[2:]) for name in islice(names, 40)]
+    assert numbers[:2] == [3, 4]
+    assert numbers[-1] > 50_000
 
 
 def test_fenced_node_releases_names() -> None:

@@ -276,12 +276,14 @@ class ClusterHandlers(LocalHandlers):
             await self._member.wait_until(
                 lambda: self._has_ended(row) or self._is_stranded(row), job=row.name
             )
-            found = self._member.jobs.get(row.name, row)
-            found = row if found.is_placeholder else found
+            found = self._member.jobs.get(row.name)
+            if found is None or found.id != row.id:
+                # The exit was missed, so report neither success nor the result of another job.
+                reason = "its record was replaced before this node saw how it ended"
+                yield encode(replace(with_node_down(process_of(row)), reason=reason))
+                return
             ending = self._lister.status_of(found)
-            if found.state != "ended":
-                ending = with_node_down(ending)
-            yield encode(ending)
+            yield encode(ending if found.state == "ended" else with_node_down(ending))
 
         return ClosingStreamingResponse(ending(), JSON_TYPE, lambda: None)
 

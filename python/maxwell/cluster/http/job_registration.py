@@ -15,7 +15,7 @@ from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Container, Iterator
 
     from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.state_schema import JobRow
@@ -37,6 +37,13 @@ def cluster_timeout_error(detail: str) -> NodeError:
         code="MX2030",
         hint="check that the NATS server is running, then try again",
     )
+
+
+def spread_out(candidates: Iterator[str], known: Container[str]) -> Iterator[str]:
+    """Yields the names to try. Each costs a read, so it skips ahead if many are taken."""
+    unknown = (name for name in candidates if name not in known)
+    for tries in range(NAMES_MAX):
+        yield next(islice(unknown, max(0, tries - SEQUENTIAL_NAMES) ** 3, None))
 
 
 class JobRegistration:
@@ -85,11 +92,9 @@ class JobRegistration:
             if existing.id == row.id:
                 return existing
         registration = _PendingRegistration(self._member, row)
-        stored, names = None, self._names.candidates(stem)
+        stored, names = None, spread_out(self._names.candidates(stem), reconciler.jobs)
         try:
-            for tries in range(1 if is_named else NAMES_MAX):
-                # Each name costs a read, so skip ahead if other nodes have taken many.
-                name = next(islice(names, max(0, tries - SEQUENTIAL_NAMES) ** 3, None))
+            for name in (stem,) if is_named else names:
                 existing = await self._member.find_job(name)
                 if existing is not None and existing.id == row.id:
                     stored = existing

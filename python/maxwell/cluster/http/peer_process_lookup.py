@@ -39,6 +39,14 @@ class PeerProcesses:
 
     async def find(self, name: str) -> api.Process | None:
         """Finds the process with this name that has the highest `rank` among the peers."""
+        members = self._member.reconciler.membership
+        before = members.changes
+        found = await self._search(name)
+        if found is None and members.changes != before:
+            return await self._search(name)  # A batch may have moved to a node that had answered.
+        return found
+
+    async def _search(self, name: str) -> api.Process | None:
         row, ring = self._member.jobs.get(name), self._member.reconciler.membership.ring
         owner = ring.holder_of(row.superseded_on) if row and ring.is_upgraded else ""
         is_peer = owner != self._member.name and ring.is_up(owner)

@@ -20,7 +20,7 @@ from maxwell.cluster.http.daily_limits import (
     portable_commands,
     stays_home_text,
 )
-from maxwell.cluster.http.job_registration import JobRegistration
+from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.spec import (
@@ -324,7 +324,9 @@ class SubmissionRouter:
             return await self._submit_local(submission, warnings)
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates
-        for name in (stem,) if "name" in process else candidates(stem):
+        for name in (
+            (stem,) if "name" in process else spread_out(candidates(stem), self._member.jobs)
+        ):
             row = await self._member.find_job(name)
             if "name" not in process and (
                 row is not None or await self._locator.local_process(name) is not None
