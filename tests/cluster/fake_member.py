@@ -11,30 +11,37 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from cluster.simulation import FakeStore
+from maxwell.api.daily_usage import Used
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.member import Member
-from maxwell.daemon.rpc import batch_messages
+from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.errors import InsufficientEnergy
 
 
 class FakeEngine:
-    """A fake engine that handles only grant requests.
+    """A fake engine that handles only billing requests.
 
     Attributes:
         open_grants: IDs of outstanding grants.
         charged: the credits that have been paid for remote jobs.
+        archived: the usage of processes that exited too long ago to be listed, by PID.
     """
 
     def __init__(self) -> None:
         self.open_grants: set[str] = set()
         self.charged = 0
+        self.archived: dict[int, Used] = {}
         self._grant_count = 0
 
     async def request(self, message: object, _: type[object]) -> Any:
         match message:
+            case messages.ListProcesses():
+                return messages.ProcessList([])
+            case messages.GetUsage(pid):
+                return messages.UsageResult(self.archived.get(pid, Used()))
             case batch_messages.Reserve(account="empty"):
                 raise InsufficientEnergy("insufficient funds")
             case batch_messages.Reserve(credits=credits):

@@ -16,7 +16,8 @@ from maxwell.cluster.http.batch_jobs import Batch
 from maxwell.cluster.http.batch_window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
 from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatch, SyncBatches
-from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+from maxwell.daemon.services.batches import BATCHES_MAX
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from support.money_services import MoneyServices
 from support.program import await_true
 
@@ -45,6 +46,19 @@ def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
         assert batches.find("w").batch.failed == 1
         batches.drop("w")
         assert batches.sync(request).ended == {state.number}
+
+
+@pytest.mark.parametrize("names", [["w"], [f"w{n}" for n in range(BATCHES_MAX + 1)]])
+def test_adopted_history_replaces_no_newer_result(tmp_path: Path, names: list[str]) -> None:
+    config = ProcessConfig(name="w", module="w", account="default", parallel=1)
+    template = BatchTemplate(config, tmp_path, 1.0, cluster_job="{}")
+    older = batch_status(0, template, BatchCursor(last_index=1, succeeded=1))
+    with closing(MoneyServices(tmp_path, 1)) as node:
+        node.batches.adopt(replace(template, submitted_s=9.0), BatchCursor(last_index=1, failed=1))
+        for name in names:
+            node.batches.adopt_result(replace(older, name=name, account="default@a", node="a"))
+        assert node.batches.find("w").exit_code == 1
+        assert len(node.batches.finished) == len(names)
 
 
 def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:

@@ -12,7 +12,7 @@ from cluster.fake_member import FakeMember
 from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, RemoteAttempt
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.jobs.reservation_client import SWEEP_INTERVAL_MS
 from maxwell.daemon.rpc.batch_messages import Bill
@@ -50,6 +50,16 @@ def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
     assert home.jobs["rep"].grants == ()
     (grant,) = grants_after_pass(home)
     assert home.open_grants == {grant}
+
+
+def test_overdue_bill_has_the_cost_of_an_archived_process() -> None:
+    attempt = RemoteAttempt("a", 1, "first", pid=7)
+    node = home_of(replace(RESTARTABLE, home="b", state="ended", fence=1, lives=(attempt,)))
+    down = replace(node.reconciler.nodes["b"], state="left", schema_max=QUEUE_SCHEMA)
+    node.reconciler.on_node_update(down, 2, 0)
+    used = node.engine.archived[7] = Used(paid_credits=5)
+    node.run_billing_pass()
+    assert node.jobs["rep"].lives[0].used == used.counters
 
 
 def test_unfunded_job_does_not_block_other_reservations() -> None:

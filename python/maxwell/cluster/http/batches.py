@@ -313,8 +313,8 @@ class BatchSubmitter:
         """Waits for a share of a reservation; returns an empty string if the batch is killed.
 
         Raises:
-            InsufficientEnergy: MX1301 if the account cannot pay, has no income, and no other job of
-                the batch can refund credits.
+            InsufficientEnergy: MX1301 if the account cannot pay, expects no credits, and no other
+                job of the batch can refund credits.
         """
         batch, billing = job.batch, self._member.billing
         job.is_funded = False
@@ -328,7 +328,7 @@ class BatchSubmitter:
                 except MaxwellError as error:
                     account = self._member.reconciler.account_of(batch.template)
                     is_short = error.code == INSUFFICIENT_FUNDS
-                    if not (is_short and (may_refund or await billing.has_income(account))):
+                    if not (is_short and (may_refund or await billing.expects_credits(account))):
                         raise
                 else:
                     job.is_funded = True

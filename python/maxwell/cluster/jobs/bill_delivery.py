@@ -43,7 +43,9 @@ class BillSender:
     async def send(self, row: JobRow, attempt: RemoteAttempt, pid: int) -> None:
         """Bills a finished attempt, and queues the outcome for the row's next write."""
         if not attempt.used:
-            usage = await self._engine.request(messages.GetUsage(pid), messages.UsageResult)
+            usage = await self._engine.request(
+                messages.GetUsage(pid, row.name), messages.UsageResult
+            )
             attempt = replace(attempt, used=usage.used.counters)
         try:
             await self._outbox.add(row.home, bills_of(row, attempt))
@@ -68,16 +70,11 @@ class BillSender:
         ]
         if not overdue or reconciler.has_name_conflict:
             return
-        listing = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
-        # A node that has lost its state uses the same process IDs for other jobs.
-        processes = {(process.name, process.pid): process for process in listing.processes}
-        await asyncio.gather(
-            *(
-                self.send(row, attempt, 0 if process is None else process.pid)
-                for row, attempt in overdue
-                if (process := processes.get((row.name, attempt.pid))) is None or process.outcome
-            )
-        )
+        request = messages.ListProcesses(batches=False)
+        listing = await self._engine.request(request, messages.ProcessList)
+        active = {(process.name, process.pid) for process in listing.processes}
+        exited = [(row, one) for row, one in overdue if (row.name, one.pid) not in active]
+        await asyncio.gather(*(self.send(row, one, one.pid) for row, one in exited))
 
     def _is_upgraded(self, name: str) -> bool:
         node = self._member.reconciler.nodes.get(name)

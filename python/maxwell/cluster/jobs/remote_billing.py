@@ -107,8 +107,10 @@ class RemoteBilling:
             for item in listing.accounts
         )
 
-    async def has_income(self, account: str) -> bool:
-        """Returns whether an account on this node receives a share of the node's power."""
+    async def expects_credits(self, account: str) -> bool:
+        """Returns whether an account has income, or a home that may return with its share."""
+        if home := account.partition("@")[2]:
+            return home in self._member.reconciler.members
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return any(item.name == account and item.share_ppm for item in listing.accounts)
 

@@ -254,6 +254,8 @@ class GetUsage(msgspec.Struct, frozen=True, tag="get_usage"):
     """Gets the usage of an exited process, which is zero if the process is unknown."""
 
     pid: int
+    name: str
+    """A node that has lost its state uses the same process IDs for other jobs."""
 
 
 class GetSupply(msgspec.Struct, frozen=True, tag="count"):

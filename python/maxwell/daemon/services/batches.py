@@ -270,7 +270,10 @@ class BatchManager:
     def _retain(self, status: api.Process) -> None:
         self.finished[status.name] = self._persistent.batch_results[status.pid] = status
         if len(self.finished) > BATCHES_MAX:
-            self.forget(next(iter(self.finished)))
+            # Adopted results name their node. They do not displace this node's own.
+            alike = [n for n, one in self.finished.items() if bool(one.node) == bool(status.node)]
+            if len(alike) > BATCHES_MAX:
+                self.forget(alike[0])
         self._publish("ended", status)
 
     def _publish(self, change: api.What, status: api.Process) -> None:
@@ -296,7 +299,9 @@ class BatchManager:
 
     def adopt_result(self, status: api.Process) -> None:
         """Records that a batch has finished on another node, and ends the local copy."""
-        batch = self._batches.get(status.name)
+        batch, known = self._batches.get(status.name), self.finished.get(status.name)
+        if known is not None and known.submitted_at > status.submitted_at:
+            return  # A later batch has reused the name.
         if batch is None:
             self.forget(status.name)
             self._retain(replace(status, pid=self._engine.processes.new_pid()))
@@ -316,10 +321,10 @@ class BatchManager:
 
     # Starting jobs.
 
-    def poll(self, *, is_writable: bool) -> None:
-        """Fills free slots with queued jobs, if the state database can record their starts."""
+    def poll(self, *, may_start: bool) -> None:
+        """Fills free slots with queued jobs, unless the node cannot start jobs now."""
         self.needs_poll, starts = False, 0
-        if not is_writable:
+        if not may_start:
             return
         if len(self._synced) == len(self._batches):
             return  # The cluster runs them all.

@@ -276,7 +276,7 @@ class RequestDispatcher:
                 self._respond(number, messages.Done())
         self._publish_and_reap()
         is_moving = self.ledgers.is_moving(ledger_messages.OWN)
-        self.batches.poll(is_writable=self.storage_error is None and not is_moving)
+        self.batches.poll(may_start=self.storage_error is None and not is_moving)
         if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
             self._resources.remove_unused_models(self._submissions.is_active)
 
@@ -451,9 +451,10 @@ class RequestDispatcher:
                 return self._reservations.handle(operation)
             case messages.SetReserved(name=name, credits=credits):
                 return messages.ProcessList(self._set_reserved(name, credits))
-            case messages.GetUsage(pid=pid):
+            case messages.GetUsage(pid=pid, name=name):
                 found = self._exited.get(pid)
-                return messages.UsageResult(Used() if found is None else final_usage(found.record))
+                used = final_usage(found.record) if found and found.process.name == name else Used()
+                return messages.UsageResult(used)
             case messages.GetNode():
                 return messages.NodeInfo(self._node())
             case messages.GetMetrics():
