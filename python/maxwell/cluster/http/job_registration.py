@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -15,7 +15,7 @@ from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Container, Iterator
+    from collections.abc import Awaitable, Callable, Container, Generator, Iterator
 
     from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.state_schema import JobRow
@@ -127,7 +127,8 @@ class _PendingRegistration:
         """
         member, reconciler = self._member, self._member.reconciler
         while member.now_ms() <= self._deadline_ms:
-            target = await self._choose_target()
+            with self._rejecting(name):
+                target = await self._choose_target()
             seen = reconciler.jobs.get(name)
             if seen is not None and (before is None or _user_of(seen) != _user_of(before)):
                 self._unconfirmed = None
@@ -137,13 +138,9 @@ class _PendingRegistration:
             self._check_can_settle(seen)
             action = reconciler.submit(replace(self._row, name=name), target)
             is_sent = action is not None and member.relay.is_connected
-            try:
+            with self._rejecting(name):
                 if action is not None and await member.write(action) is not None:
                     return action.row
-            except NodeError as error:
-                self._withdraw()  # An earlier write may still be applied.
-                error.message += f": {name!r} was not submitted"
-                raise
             # The write conflicted or timed out; the row's next update shows the outcome.
             self._unconfirmed = action if is_sent else self._unconfirmed
             await member.wait_until(
@@ -155,6 +152,16 @@ class _PendingRegistration:
             return seen
         self._withdraw()
         raise cluster_timeout_error(f"{name!r} was not submitted")
+
+    @contextmanager
+    def _rejecting(self, name: str) -> Generator[None]:
+        """Turns a failure to store something into a rejection of the job."""
+        try:
+            yield
+        except NodeError as error:
+            self._withdraw()  # An earlier write may still be applied.
+            error.message += f": {name!r} was not submitted"
+            raise
 
     async def _choose_target(self) -> str:
         """Returns the job's first node, and reserves its funds unless that is its home node."""

@@ -15,8 +15,10 @@ from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.ledger.holdings import Holdings
 from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.ledger.takeover import Takeover
+from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.daemon.http.engine_client import engine_stopped_error
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import Reserve
 from maxwell.daemon.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
 from maxwell.errors import MaxwellError, NodeError
 
@@ -59,7 +61,8 @@ class LedgerReplicator:
         self._is_changed = False
         self._rebalanced_s = 0.0
         self._final: Ledgers | None = None
-        self._disk_error: MaxwellError | None = None
+        self._storage_error: MaxwellError | None = None
+        """Set while this node's disk or JetStream is full, which fails requests at once."""
         engine.on_ledger_change = self._on_change
         engine.replication = self._replicated
 
@@ -112,12 +115,13 @@ class LedgerReplicator:
             self._wakeup.clear()
             try:
                 await self._step()
-                logged, self._disk_error = "", None
+                logged, self._storage_error = "", None
             except (NatsError, TimeoutError, MaxwellError) as error:
                 if self._engine.ended.is_set():
                     break
+                self._storage_error = out_of_storage_error(error)
                 if isinstance(error, MaxwellError) and error.code == "MX2007":
-                    self._disk_error = error
+                    self._storage_error = error
                 self._is_changed = True
                 if logged != repr(error):
                     logged = repr(error)
@@ -164,7 +168,8 @@ class LedgerReplicator:
         """Surrounds an engine request whose effect must be replicated before it is acknowledged.
 
         Raises:
-            NodeError: MX2030 if NATS is unavailable or another node has taken over the ledger.
+            NodeError: MX2030 if NATS is unavailable or another node has taken over the ledger,
+                MX2007 or MX2034 if storage is full.
         """
         if not self._holdings.held:  # The new context drops the caller's grant.
             await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
@@ -178,7 +183,9 @@ class LedgerReplicator:
             return
         ticket = self._requested = self._requested + 1
         unconfirmed = "the change was made on this node, but the cluster has not stored it yet"
-        await self._wait(lambda: self._flushed >= ticket, unconfirmed)
+        # A reservation that was not acknowledged is refunded.
+        note = "" if isinstance(operation, Reserve) else f"; {unconfirmed}"
+        await self._wait(lambda: self._flushed >= ticket, unconfirmed, note)
         if self._holdings.losses != losses:
             raise NodeError(
                 "the accounts moved between nodes during the request",
@@ -186,7 +193,8 @@ class LedgerReplicator:
                 hint="check whether the change took effect, and repeat it if not",
             )
 
-    async def _wait(self, is_done: Callable[[], bool], failure: str) -> None:
+    async def _wait(self, is_done: Callable[[], bool], failure: str, note: str = "") -> None:
+        """Raises `failure` after a timeout, or a storage error with `note` appended."""
         if is_done():
             return
         self._wakeup.set()
@@ -196,7 +204,7 @@ class LedgerReplicator:
                     if self._engine.ended.is_set():
                         raise engine_stopped_error()
                     await self._progress.wait()
-                    if self._disk_error is not None:
-                        raise self._disk_error
+                    if (full := self._storage_error) is not None and not is_done():
+                        raise NodeError(full.message + note, code=full.code, hint=full.hint)
         except TimeoutError:
             raise NodeError(failure, code="MX2030", hint=_HINT) from None
