@@ -475,3 +475,16 @@ def test_adopted_batch_waits_for_the_credits_of_its_home(tmp_path):
         restart(a)
         await_holder(a, b)
         assert a.client.process("sweep").wait().outcome == "finished"
+
+
+@pytest.mark.slow
+def test_adopted_result_does_not_hide_a_later_job_with_its_name(tmp_path):
+    with nodes(tmp_path, "ab") as (a, b):
+        batch = a.client.submit(["true"], name="reused", count=2, parallel=2).wait()
+        a.client.open_account("lab")
+        began = datetime.fromisoformat(batch.submitted_at)
+        await_true("a later second has begun", lambda: (datetime.now(UTC) - began).seconds)
+        b.client.submit(["false"], name="reused").wait()
+        retire(a, b)
+        await_holder(b)
+        assert b.client.process("reused").wait().exit_code == 1

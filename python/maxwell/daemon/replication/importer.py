@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
 
@@ -43,12 +44,15 @@ class LedgerImporter:
         grants: GrantManager,
         batches: BatchManager,
         usage: UsageTracker,
+        *,
+        exited: ExitHistory,
     ) -> None:
         self._engine = engine
         self._accounts = accounts
         self._grants = grants
         self._batches = batches
         self._usage = usage
+        self._exited = exited
 
     def apply(self, home: str, old: Replica, new: Replica) -> None:
         """Replaces the accounts, grants and usage in `old` with those in `new`."""
@@ -92,10 +96,7 @@ class LedgerImporter:
             for job in (*_pinned(base).values(), *base.results.values())
         }
         for name, status in results.items():
-            if (
-                name,
-                status.submitted_at,
-            ) not in known and name not in self._engine.processes.by_name:
+            if (name, status.submitted_at) not in known and not self._is_superseded(status):
                 account, node = local_name(status.account, home), home or msgspec.UNSET
                 self._batches.adopt_result(replace(status, account=account, node=node))
         for name, template in ours.batches.items():
@@ -109,6 +110,13 @@ class LedgerImporter:
             if template.cluster_job:
                 config = replace(template.config, account=local_name(template.config.account, home))
                 self._batches.adopt(replace(template, config=config), theirs.cursors[name])
+
+    def _is_superseded(self, status: Process) -> bool:
+        """Returns whether an active or later process on this node has the same name."""
+        if status.name in self._engine.processes.by_name:
+            return True
+        found = self._exited.find(status.name) if status.name in self._exited else None
+        return found is not None and found.process.submitted_at > status.submitted_at
 
     def remove(self, home: str, ours: Replica) -> None:
         """Removes a peer's ledger, with its batches and lost jobs."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.messages import Lease
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.submissions import Payers
+    from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -51,6 +52,7 @@ class LedgerService:
         payers: the node's accounts and grants.
         batches: the node's batches.
         usage: the daily usage.
+        exited: the exited processes.
         processes: yields all batches and running, pending and compiling processes.
         kill: terminates a process and prevents its restart.
         publish: sends an event to the API process.
@@ -64,6 +66,7 @@ class LedgerService:
         *,
         batches: BatchManager,
         usage: UsageTracker,
+        exited: ExitHistory,
         processes: Callable[[], Iterable[ProcessConfig]],
         kill: Callable[[ProcessEntry, ExitStatus], None],
         publish: Callable[[rpc.LedgerChanged], None],
@@ -72,7 +75,9 @@ class LedgerService:
         self._batches, self._processes = batches, processes
         self._kill, self._publish = kill, publish
         self._exporter = LedgerExporter(engine, persistent, usage, self._on_change)
-        self._importer = LedgerImporter(engine, payers.accounts, payers.grants, batches, usage)
+        self._importer = LedgerImporter(
+            engine, payers.accounts, payers.grants, batches, usage, exited=exited
+        )
         self._guard = OfflineGuard(engine, persistent, payers.accounts)
         self._holdings: dict[str, Holding] = {OWN: Holding()} | persistent.holdings.load()
         self._extras: dict[str, Rows] = {}

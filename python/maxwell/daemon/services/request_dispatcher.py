@@ -210,6 +210,7 @@ class RequestDispatcher:
             Payers(self._accounts, self._sponsors, self._grants),
             batches=self.batches,
             usage=metrics.usage,
+            exited=self._exited,
             processes=lambda: self.processes,
             kill=self._kill_without_restart,
             publish=channel.put,
