@@ -17,6 +17,9 @@ from maxwell.cluster.node_api_models import ClusterNode, drain, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import HANG_S, await_true
 
+URGENT = 0.51
+"""Just above the default urgency, so that a job starts even if every core is busy."""
+
 
 class Member:
     """A cluster node subprocess.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import groupby
 from pathlib import Path
 
-from cluster.nodes import Member
+from cluster.nodes import URGENT, Member
 
 LOOP = 'id=$(cat /proc/sys/kernel/random/uuid); while :; do echo "$id" >> "$0"; sleep 0.1; done'
 
@@ -26,6 +26,7 @@ class ProbeJob:
             carry=True,
             funds="1 kJ",
             restart=restart,
+            urgency=URGENT,
         )
 
     @property

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member, cluster, tree
+from cluster.nodes import URGENT, Member, cluster, tree
 from maxwell.api.models import Process
 from maxwell.client.requests import process_path
 from maxwell.client.sync import SyncProcess
@@ -44,7 +44,9 @@ def submit(members: Members, count: int, module: str = "leech", **options) -> li
         processes_by_name(members[0])[name].node for name in names
     }:
         assert len(names) < 100
-        names.append(client.submit(f"samples:{module}.wasm", funds="1 kJ", **options).name)
+        names.append(
+            client.submit(f"samples:{module}.wasm", funds="1 kJ", urgency=URGENT, **options).name
+        )
     return names
 
 
@@ -194,7 +196,9 @@ def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path)
             sleep = ["sleep", "1000"]
             jobs.append(client.submit(sleep, cwd=work, carry=True, funds="1 J", restart="lost"))
         else:
-            jobs.append(client.submit(kinds[number % 3], funds="1 J", restart="lost"))
+            jobs.append(
+                client.submit(kinds[number % 3], funds="1 J", restart="lost", urgency=URGENT)
+            )
     names = {job.name for job in jobs}
     assert len(names) == 300
     before = processes_by_name(a)

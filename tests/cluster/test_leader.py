@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member, placing_on, set_draining
+from cluster.nodes import URGENT, Member, placing_on, set_draining
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
 from cluster.sensors import DISCOUNT_PPM, Sensors
@@ -95,7 +95,9 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         a, b, _ = replicated.members
         with placing_on(b, replicated.members):
             busy = [
-                a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name
+                a.client.submit(
+                    "samples:spin.wasm", funds="1 kJ", restart="lost", urgency=URGENT
+                ).name
                 for _ in range(2)
             ]
             jobs = {name: ProbeJob(a, tmp_path, name, restart="lost") for name in ("b1", "b2")}

@@ -44,6 +44,10 @@ def test_late_node_gets_queued_work_and_its_clone_does_not(tmp_path):
         assert_logged_once(clone, "already in use by a copy of this state directory")
         assert clone.client.processes() == []
         assert nodes_of(late, "busy-") == ["box-1", "box-2"]
+        first.client.submit("samples:leech.wasm", name="bids", funds="2 kJ")
+        assert nodes_of(late, "bids") == []
+        late.client.process("bids").bid(2)
+        assert len(nodes_of(late, "bids")) == 1
         assert "Violation" not in (tmp_path / "nats" / "nats.log").read_text()
 
 

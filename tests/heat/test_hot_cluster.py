@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import cluster
+from cluster.nodes import URGENT, cluster
 from maxwell.cluster.node_api_models import fail_fan
 from support.program import await_true
 
@@ -34,10 +34,10 @@ def test_hot_node_migrates_all_but_pinned_jobs(tmp_path: Path, jobs: int) -> Non
     with cluster(tmp_path, "a", "b", "c", options=(str(file),)) as (a, b, c):
         client = b.client
         free = [
-            client.submit("samples:spin.wasm", funds=FUNDS, restart="lost").name
+            client.submit("samples:spin.wasm", funds=FUNDS, restart="lost", urgency=URGENT).name
             for _ in range(jobs)
         ]
-        pinned = a.client.submit("samples:spin.wasm", funds=FUNDS).name
+        pinned = a.client.submit("samples:spin.wasm", funds=FUNDS, urgency=URGENT).name
 
         def places() -> dict[str, str]:
             return {p.name: p.node for p in client.processes() if p.pid}

@@ -91,7 +91,8 @@ def run_demo(count: int, emit: Callable[[str], None]) -> bool:
         if connection is not None and connection.url:
             emit(f"web UI: {connection.url}?token={connection.token}")
         for _ in range(JOBS_PER_NODE * count):
-            first.submit("samples:spin.wasm", funds="1 kJ", restart="lost")
+            # Urgent jobs share cores instead of waiting for free ones.
+            first.submit("samples:spin.wasm", funds="1 kJ", restart="lost", urgency=0.51)
         for snapshot in _poll(first, WARMUP_S):
             emit(snapshot.line)
         before = max(1, ClusterSnapshot(first).jobs[hot])

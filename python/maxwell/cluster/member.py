@@ -320,7 +320,8 @@ class Member:
         if self.reconciler.has_name_conflict:
             return (
                 f"cannot join the cluster: node name {self.name} is already in use; choose "
-                "another name with `--name NAME`"
+                "another name with `--name NAME`, or wait for that node's lease to expire if it "
+                "has failed"
             )
         if self.reconciler.has_lease(self.now_ms()):
             return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"

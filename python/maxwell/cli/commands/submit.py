@@ -55,7 +55,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     is_flag=True,
     help="Allow a command to run on any cluster node, using that node's programs and "
     "environment. The working directory is copied there, and changes are copied back on "
-    "exit. Most VMs can move between nodes without it.",
+    "exit. Most VMs can move between nodes without it. Ignored outside a cluster.",
 )
 @json_option
 @node_option

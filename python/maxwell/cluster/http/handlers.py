@@ -28,7 +28,7 @@ from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.http.samples import with_cluster_samples
-from maxwell.cluster.http.submit import SubmissionRouter
+from maxwell.cluster.http.submit import PLACEMENT_TIMEOUT_S, SubmissionRouter
 from maxwell.cluster.jobs.name_reservations import NAMES_PATH
 from maxwell.cluster.node_api_models import NODES
 from maxwell.config.batches import split_member_name
@@ -342,6 +342,7 @@ class ClusterHandlers(LocalHandlers):
             body = await read_json_body(request, api.Fund)
             requested = read_funding(body, row.name)
             if isinstance(requested, messages.Give):
+                row = await self._skip_queue(row)
                 found = await self.funding.fund(row, requested.credits)
             elif (row := await self.funding.require_running(row)).node != self._member.name:
                 response = await self._locator.forward(row.node, request, encode(body))
@@ -358,7 +359,31 @@ class ClusterHandlers(LocalHandlers):
         row = await self._locator.remote_job(request)
         if row is None:
             return await self._locator.route_to_owner(request, super().bid)
+        if not (row := await self._skip_queue(row)).pid:
+            row = await self.funding.require_running(row)
         return await self._locator.forward(row.node, request)
+
+    async def _skip_queue(self, row: JobRow) -> JobRow:
+        """Lets a queued job join an auction, where a bid or a balance has an effect."""
+        member, reconciler = self._member, self._member.reconciler
+
+        def latest() -> JobRow:
+            return reconciler.with_local_state(member.jobs.get(row.name, row))
+
+        if (
+            row.state != "waiting"
+            or not reconciler.assignment.is_queued(row)
+            or not reconciler.pick_node(row)
+        ):
+            return row
+        reconciler.amend(row.name, row.id, lambda now: replace(now, is_urgent=True))
+        member.wake()
+        await member.wait_until(
+            lambda: latest().state in ("running", "ended"),
+            timeout_s=PLACEMENT_TIMEOUT_S,
+            job=row.name,
+        )
+        return latest()
 
     async def page(self, request: Request) -> Response:
         """Serves the web UI with the node list enabled."""

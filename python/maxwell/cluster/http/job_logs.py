@@ -160,6 +160,8 @@ class ClusterLogs:
                 yield complete
 
     async def _open_remote(self, attempt: Attempt, start: int) -> AsyncIterator[bytes]:
+        if attempt.node not in self._member.reconciler.members:
+            raise NodeError(f"the log is on node {attempt.node}, which was removed", code="MX2031")
         if not self._locator.is_up(attempt.node):
             raise NodeError(
                 f"node {attempt.node} is not responding",
