@@ -194,6 +194,7 @@ def test_destroyed_home_loses_only_its_pinned_jobs(tmp_path):
             assert b.client.process(name).wait().outcome == "lost"
             assert "node a" in b.client.process(name).why()
             assert name in run(b, "ps", "--all")
+        assert b.client.process("sweep").info().batch.failed_indexes == (1, 2)
         assert lab_total(b) == 1_000 * J
         with pytest.raises(InsufficientEnergy) as refusal:  # Node a might still be spending half.
             b.client.make_grant(NewGrant(energy="600 J", account="lab"))

@@ -34,7 +34,8 @@ def supply_lines(supply: Supply) -> list[str]:
         (
             "  expired",
             supply.expired_credits,
-            "income above one hour's worth, and payments for jobs on other nodes",
+            "income above one hour's worth, payments for jobs on other nodes, and accounts "
+            "returned to their home node",
         ),
     ]
     lines: list[str] = []

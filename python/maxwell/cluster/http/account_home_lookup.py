@@ -32,7 +32,10 @@ CACHE_SIZE: Final = 10_000
 _ISSUER_PATH: Final = "/v1/cluster/issuer"
 _ISSUERS_PATH: Final = "/v1/cluster/issuers"
 _GRANTS_PATH: Final = "/v1/cluster/grants"
-_RETRY_HINT: Final = "try again when the node is back; `maxwell node ls` shows its status"
+_RETRY_HINT: Final = (
+    "try again in 30 seconds, by when another node should have taken over its accounts; "
+    "`maxwell node ls` shows its status"
+)
 
 T = TypeVar("T")
 _Tenure: TypeAlias = tuple[int, tuple[str, ...]] | None

@@ -37,6 +37,7 @@ REQUEST_TIMEOUT_S: Final = 15.0
 SHUTDOWN_TIMEOUT_S: Final = 2.0
 SWEEP_CHUNKS: Final = 32
 """Maximum number of unused chunks deleted per interval."""
+_OFFLINE: Final = "this node is out of contact with the cluster"
 _HINT: Final = "check that this node can reach NATS with `maxwell node ls`"
 
 
@@ -175,16 +176,16 @@ class LedgerReplicator:
             await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
         # A revocation or a limit takes effect here even without NATS.
         if self._is_enabled and not isinstance(operation, messages.Revoke | messages.LimitAccount):
-            refusal = "cannot change accounts while this node is out of contact with the cluster"
-            await self._wait(lambda: self._is_verified, refusal)
+            await self._wait(lambda: self._is_verified, _refusal(operation))
         losses = self._holdings.losses
         yield
         if not self._is_enabled:
             return
         ticket = self._requested = self._requested + 1
         unconfirmed = "the change was made on this node, but the cluster has not stored it yet"
-        # A reservation that was not acknowledged is refunded.
-        note = "" if isinstance(operation, Reserve) else f"; {unconfirmed}"
+        note = f"; {unconfirmed}"
+        if isinstance(operation, Reserve):  # It is refunded unless it is acknowledged.
+            unconfirmed, note = _OFFLINE, ""
         await self._wait(lambda: self._flushed >= ticket, unconfirmed, note)
         if self._holdings.losses != losses:
             raise NodeError(
@@ -208,3 +209,13 @@ class LedgerReplicator:
                         raise NodeError(full.message + note, code=full.code, hint=full.hint)
         except TimeoutError:
             raise NodeError(failure, code="MX2030", hint=_HINT) from None
+
+
+def _refusal(operation: messages.Operation) -> str:
+    match operation:
+        case messages.Submit():
+            return f"{_OFFLINE}: {operation.processes[0].name!r} was not submitted"
+        case Reserve():
+            return _OFFLINE
+        case _:
+            return f"cannot change accounts while {_OFFLINE}"

@@ -6,6 +6,7 @@ balances by itself. Adopted accounts receive no share of this node's income.
 
 from __future__ import annotations
 
+from copy import deepcopy
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TypeVar
 
@@ -18,6 +19,7 @@ from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.batch_state import batch_status
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.grants.token import grant_of
+from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.storage.batch_state import BatchCursor
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -138,25 +141,30 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
 
 def _pinned(replica: Replica) -> dict[str, Process]:
     return replica.pinned | {
-        name: batch_status(0, template, replica.cursors[name])
+        name: batch_status(0, template, _abandoned(replica.cursors[name]))
         for name, template in replica.batches.items()
         if not template.cluster_job
     }
 
 
+def _abandoned(cursor: BatchCursor) -> BatchCursor:
+    """Returns a copy in which the active jobs have failed and the queued ones are cancelled."""
+    cursor = deepcopy(cursor)
+    cursor.cancellation = Cancellation("lost", "", "node_lost")
+    for index in sorted(cursor.active):
+        cursor.finish(index, None)
+    return cursor
+
+
 def _lost(status: Process, node: str) -> Process:
-    if batch := status.batch:
-        failed, cancelled = batch.failed + batch.active, batch.cancelled + batch.queued
-        status = replace(
-            status, batch=replace(batch, queued=0, active=0, failed=failed, cancelled=cancelled)
-        )
     age = datetime.now(UTC) - datetime.fromisoformat(status.submitted_at)
     return replace(
         status,
         state="dead",
         outcome="lost",
         cause="node_lost",
-        reason=f"it was pinned to node {node}, which went down without reporting its usage",
+        reason=f"it was pinned to node {node}, which went down; it may continue if that node "
+        "returns, and until then all the credits that it held count as paid",
         age_ms=max(status.age_ms, int(age.total_seconds() * 1_000)),
         balance_credits=0,
         power_mw=0,
