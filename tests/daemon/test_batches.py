@@ -24,7 +24,8 @@ def test_queued_jobs_hold_only_their_names(node):
     node.open_account("queue", funds="100 J")
     batch = node.submit(SLEEP, name="q", count=100_000, parallel=2, account="queue", funds="10 J")
     assert [process.name for process in node.processes()] == ["q", "q-1", "q-2"]
-    assert [a.balance_credits for a in node.accounts() if a.name == "queue"] == [80_000_000]
+    (balance,) = (a.balance_credits for a in node.accounts() if a.name == "queue")
+    assert 80_000_000 <= balance < 81_000_000  # It may have received basic income.
     for name in ("q", "q-100000"):
         with pytest.raises(MaxwellError, match="already in use"):
             node.submit(HELLO, name=name)
