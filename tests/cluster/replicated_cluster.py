@@ -11,7 +11,8 @@ from types import MappingProxyType
 from nats.errors import Error as NatsError
 
 from cluster.nodes import Member, cluster
-from maxwell.cluster.transport.jetstream import REPLICAS, STREAM, connect
+from maxwell.cluster.transport.connection import connect
+from maxwell.cluster.transport.jetstream import REPLICAS, STREAM
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.errors import MaxwellError
 from support.program import HANG_S

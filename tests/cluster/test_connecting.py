@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from maxwell.cluster.transport.jetstream import connect
+from maxwell.cluster.transport.connection import connect
 from maxwell.errors import NodeError
 from support.program import HANG_S
 

@@ -15,8 +15,8 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.credentials import parse_credentials
-from maxwell.cluster.transport.jetstream import connect
 from maxwell.cluster.transport.join_option_validation import check_join
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError, NodeError

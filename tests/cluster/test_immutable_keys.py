@@ -5,7 +5,8 @@ import asyncio
 import pytest
 from nats.errors import Error as NatsError
 
-from maxwell.cluster.transport.jetstream import STREAM, ClusterStore, connect
+from maxwell.cluster.transport.connection import connect
+from maxwell.cluster.transport.jetstream import STREAM, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer
 
 

@@ -21,7 +21,8 @@ from maxwell.cluster.core.actions import WriteJob, WriteNode
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.transport import jetstream
-from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore, connect
+from maxwell.cluster.transport.connection import connect
+from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.cluster.transport.relay import Relay
 from maxwell.errors import ConfigError

@@ -15,7 +15,7 @@ from cluster.nodes import cluster
 from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.node_api_models import drain
-from maxwell.cluster.transport.jetstream import connect
+from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.rpc.batch_messages import Bill
 from maxwell.errors import MaxwellError, NodeError

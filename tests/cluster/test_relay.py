@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.cluster.transport import relay
-from maxwell.cluster.transport.jetstream import connect
+from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.http.responses import json_response
 

@@ -11,7 +11,8 @@ import pytest
 
 from maxwell.cluster.core.actions import WriteNode
 from maxwell.cluster.core.state_schema import NodeRow
-from maxwell.cluster.transport.jetstream import STREAM, ClusterStore, connect
+from maxwell.cluster.transport.connection import connect
+from maxwell.cluster.transport.jetstream import STREAM, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer, verify_checksum
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.http.certificate import self_signed_certificate

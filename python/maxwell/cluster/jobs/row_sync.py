@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.cluster.transport.jetstream import Client
+    from maxwell.cluster.transport.connection import Client
 
 WATCH_TIMEOUT_S: Final = 1.0
 """Maximum wait for an acknowledged write to appear in the subscription to store updates."""

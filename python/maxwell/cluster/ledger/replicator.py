@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
 
     from maxwell.cluster.core.reconciler import Reconciler
-    from maxwell.cluster.transport.jetstream import Client
+    from maxwell.cluster.transport.connection import Client
     from maxwell.daemon.http.engine_client import EngineClient
 
 INTERVAL_S: Final = 0.5

@@ -26,7 +26,7 @@ from maxwell.cluster.transport.jetstream import (
 from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
-    from maxwell.cluster.transport.jetstream import Client
+    from maxwell.cluster.transport.connection import Client
 
 CHUNK_BYTES: Final = 256 << 10
 TAIL_BYTES_MAX: Final = 4 << 10

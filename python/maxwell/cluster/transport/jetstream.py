@@ -9,7 +9,7 @@ import secrets
 import time
 from collections import deque
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, cast
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from nats.errors import Error as NatsError
@@ -18,15 +18,14 @@ from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFound
 
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
-from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
-from maxwell.cluster.transport.join_option_validation import redact_url
-from maxwell.cluster.transport.nats_client import ReconnectingClient
+from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     from maxwell.cluster.core.actions import Announce, WriteJob, WriteNode
+    from maxwell.cluster.transport.connection import Client
 
 BUCKET: Final = "maxwell"
 STREAM: Final = f"KV_{BUCKET}"
@@ -34,15 +33,6 @@ SUBJECTS: Final = f"$KV.{BUCKET}."
 KEY: Final = "heat.key"
 KEY_BYTES: Final = 32
 REQUEST_TIMEOUT_S: Final = 5.0
-PING_INTERVAL_S: Final = 2
-MISSED_PINGS_MAX: Final = 2
-"""Unanswered pings before failover. A crashed host does not close its connections."""
-RECONNECT_TIMEOUT_S: Final = 2
-"""Reconnect timeout per server.
-
-Failover takes three 2 s ping intervals plus this timeout. That fits within the 16 s or more that
-remain on the node's lease.
-"""
 REPLICAS: Final = 3
 DELETE_MARKER_TTL_S: Final = 300
 """The server removes a deleted job's marker after this long. Every scan reads the markers."""
@@ -54,73 +44,10 @@ STALL_CHECK_S: Final = 4.0
 """Interval between checks that the subscription to store updates has not stalled."""
 _WRONG_REVISION: Final = (10071, 10164)
 """Revision conflict codes. Clustered servers return the second during a concurrent write."""
-_FULL: Final = (10002, 10023, 10028, 10047, 10077)
-"""Error codes for exhausted server or account storage."""
 _NO_REPLICAS: Final = (10074, 10005)
 """Error codes for a standalone server, and for too few servers being available now."""
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 _TOO_LARGE: Final = 10054
-_OPTIONAL_SUBJECTS: Final = ("stream.update", "stream.msg.get", "maxwell_queue", "maxwell.queue.")
-"""A node can take part without the permission to use these."""
-
-
-class Message(Protocol):
-    """A received NATS message."""
-
-    data: bytes
-
-    async def respond(self, data: bytes) -> None:
-        """Replies to the sender."""
-        ...
-
-
-class Subscription(Protocol):
-    """A subscription to a NATS subject."""
-
-    async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - NATS API
-        """Waits for the next message."""
-        ...
-
-    async def unsubscribe(self) -> None:
-        """Cancels the subscription."""
-        ...
-
-
-class Client(Protocol):
-    """The NATS client methods that Maxwell uses. The type hints of nats-py are incomplete."""
-
-    @property
-    def is_connected(self) -> bool:
-        """Whether the client is connected to a server."""
-        ...
-
-    def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
-        """Returns a JetStream context."""
-        ...
-
-    def new_inbox(self) -> str:
-        """Returns a unique reply subject."""
-        ...
-
-    async def request(self, subject: str, payload: bytes, *, timeout: float) -> Message:  # noqa: ASYNC109
-        """Sends a request and waits for the reply."""
-        ...
-
-    async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
-        """Sends a message without waiting for it to arrive."""
-        ...
-
-    async def subscribe(
-        self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
-    ) -> Subscription:
-        """Subscribes to a subject."""
-        ...
-
-    async def close(self) -> None:
-        """Closes the connection."""
-        ...
-
-
 _log = logging.getLogger(__name__)
 
 
@@ -281,12 +208,8 @@ class ClusterStore:
                         self._on_expired(action.row.name, action.last)
             return None
         except (TimeoutError, NatsError) as error:
-            if isinstance(error, APIError) and error.err_code in _FULL:
-                raise NodeError(
-                    f"the cluster's NATS server is out of storage ({error.description})",
-                    code="MX2034",
-                    hint="increase JetStream's `max_file_store`, or use a larger disk",
-                ) from error
+            if full := out_of_storage_error(error):
+                raise full from error
             return None  # The outcome is unknown until the row is read.
         if kind == "node":
             self._heartbeats.append((sent_s, revision))
@@ -483,94 +406,4 @@ def _stream() -> StreamConfig:
         allow_msg_ttl=True,
         deny_delete=True,
         max_msg_size=ROW_BYTES_MAX,
-    )
-
-
-async def connect(
-    url: str,
-    name: str,
-    *,
-    on_denied: Callable[[str], None] = lambda _: None,
-    log: Callable[[str], None] = lambda _: None,
-) -> Client:
-    """Connects to NATS, with automatic reconnection after the first success.
-
-    Args:
-        url: comma-separated server URLs. A `tls://` server needs a certificate trusted by the
-            system or by SSL_CERT_FILE.
-        name: the node name, used as the inbox prefix so that replies can be kept private.
-        on_denied: called with the text of each permission violation.
-        log: called with a message when the connection is lost, rejected or restored.
-
-    Raises:
-        NodeError: MX2030 if the connection fails.
-    """
-    last: list[Exception] = []
-    logged: set[type[Exception]] = set()
-
-    async def note(error: Exception) -> None:
-        """Records the latest connection error and reports permission violations."""
-        last[:] = [error]
-        if "permissions violation" in str(error).lower():
-            if not any(subject in str(error).lower() for subject in _OPTIONAL_SUBJECTS):
-                on_denied(str(error).removeprefix("nats: "))
-        elif (
-            client.options["allow_reconnect"]
-            and not client.is_connected
-            and type(error) not in logged
-        ):
-            logged.add(type(error))
-            reason = str(error).removeprefix("nats: ") or type(error).__name__
-            log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
-
-    async def on_reconnected() -> None:
-        logged.clear()
-        log(f"reconnected to NATS at {redact_url(url)}")
-
-    servers = [server.strip() for server in url.split(",")]
-    client = cast("Any", ReconnectingClient())
-    tls = tls_context(url)
-    try:
-        await client.connect(
-            servers=servers,
-            name=f"maxwell {name}",
-            tls=tls,
-            connect_timeout=5,
-            reconnect_time_wait=0.5,
-            # Otherwise the first connect would retry forever without reporting an error.
-            allow_reconnect=False,
-            max_reconnect_attempts=1,
-            ping_interval=PING_INTERVAL_S,
-            max_outstanding_pings=MISSED_PINGS_MAX,
-            inbox_prefix=f"_INBOX.{name}".encode(),
-            error_cb=note,
-            reconnected_cb=on_reconnected,
-        )
-    except (TimeoutError, NatsError, OSError, ValueError) as error:
-        reason = last[0] if last else error
-        if "authorization" in f"{type(reason).__name__} {reason}".lower():
-            raise NodeError(
-                f"failed to authenticate with the NATS server at {redact_url(url)}",
-                code="MX2030",
-                hint="set the user and password with MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT, "
-                f"or set {CREDS_VARIABLE} to a credentials file",
-            ) from error
-        raise unreachable_error(url, str(reason) or type(reason).__name__) from error
-    finally:
-        if not client.is_connected:
-            await client.close()  # The client leaks its socket after a rejected connection.
-    client.options |= {
-        "allow_reconnect": True,
-        "max_reconnect_attempts": -1,
-        "connect_timeout": RECONNECT_TIMEOUT_S,
-    }
-    return client
-
-
-def unreachable_error(url: str, reason: str) -> NodeError:
-    """Returns the error for an unreachable NATS server, with credentials removed."""
-    return NodeError(
-        f"failed to connect to the cluster at {redact_url(url)}: {reason}",
-        code="MX2030",
-        hint="check that the NATS server is running with JetStream enabled",
     )

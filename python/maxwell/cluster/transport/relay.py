@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp
 
-    from maxwell.cluster.transport.jetstream import Client, Message, Subscription
+    from maxwell.cluster.transport.connection import Client, Message, Subscription
 
 CHUNK_BYTES: Final = 256 << 10
 HEAD_BYTES_MAX: Final = 512 << 10

@@ -18,6 +18,8 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from maxwell.cluster.transport.connection import Client
+
 STREAM: Final = "maxwell_queue"
 SUBJECTS: Final = "maxwell.queue."
 CONSUMER: Final = "nodes"
@@ -33,7 +35,7 @@ _NO_MESSAGE: Final = ("404", "408")
 class WorkQueue:
     """Publishes to the queue, and pulls from the consumer that all nodes share."""
 
-    def __init__(self, client: jetstream.Client) -> None:
+    def __init__(self, client: Client) -> None:
         self._client = client
         self._js = client.jetstream(timeout=jetstream.REQUEST_TIMEOUT_S)
 

@@ -1,0 +1,175 @@
+"""Connects to the NATS servers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+
+from nats.errors import Error as NatsError
+
+from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
+from maxwell.cluster.transport.join_option_validation import redact_url
+from maxwell.cluster.transport.nats_client import ReconnectingClient
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+
+PING_INTERVAL_S: Final = 2
+MISSED_PINGS_MAX: Final = 2
+"""Unanswered pings before failover. A crashed host does not close its connections."""
+RECONNECT_TIMEOUT_S: Final = 2
+"""Reconnect timeout per server.
+
+Failover takes three 2 s ping intervals plus this timeout. That fits within the 16 s or more that
+remain on the node's lease.
+"""
+_OPTIONAL_SUBJECTS: Final = ("stream.update", "stream.msg.get", "maxwell_queue", "maxwell.queue.")
+"""A node can take part without the permission to use these."""
+
+
+class Message(Protocol):
+    """A received NATS message."""
+
+    data: bytes
+
+    async def respond(self, data: bytes) -> None:
+        """Replies to the sender."""
+        ...
+
+
+class Subscription(Protocol):
+    """A subscription to a NATS subject."""
+
+    async def next_msg(self, timeout: float | None) -> Message:  # noqa: ASYNC109 - NATS API
+        """Waits for the next message."""
+        ...
+
+    async def unsubscribe(self) -> None:
+        """Cancels the subscription."""
+        ...
+
+
+class Client(Protocol):
+    """The NATS client methods that Maxwell uses. The type hints of nats-py are incomplete."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the client is connected to a server."""
+        ...
+
+    def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
+        """Returns a JetStream context."""
+        ...
+
+    def new_inbox(self) -> str:
+        """Returns a unique reply subject."""
+        ...
+
+    async def request(self, subject: str, payload: bytes, *, timeout: float) -> Message:  # noqa: ASYNC109
+        """Sends a request and waits for the reply."""
+        ...
+
+    async def publish(self, subject: str, payload: bytes = b"", reply: str = "") -> None:
+        """Sends a message without waiting for it to arrive."""
+        ...
+
+    async def subscribe(
+        self, subject: str, *, cb: Callable[[Any], Awaitable[None]] | None = None
+    ) -> Subscription:
+        """Subscribes to a subject."""
+        ...
+
+    async def close(self) -> None:
+        """Closes the connection."""
+        ...
+
+
+async def connect(
+    url: str,
+    name: str,
+    *,
+    on_denied: Callable[[str], None] = lambda _: None,
+    log: Callable[[str], None] = lambda _: None,
+) -> Client:
+    """Connects to NATS, with automatic reconnection after the first success.
+
+    Args:
+        url: comma-separated server URLs. A `tls://` server needs a certificate trusted by the
+            system or by SSL_CERT_FILE.
+        name: the node name, used as the inbox prefix so that replies can be kept private.
+        on_denied: called with the text of each permission violation.
+        log: called with a message when the connection is lost, rejected or restored.
+
+    Raises:
+        NodeError: MX2030 if the connection fails.
+    """
+    last: list[Exception] = []
+    logged: set[type[Exception]] = set()
+
+    async def note(error: Exception) -> None:
+        """Records the latest connection error and reports permission violations."""
+        last[:] = [error]
+        if "permissions violation" in str(error).lower():
+            if not any(subject in str(error).lower() for subject in _OPTIONAL_SUBJECTS):
+                on_denied(str(error).removeprefix("nats: "))
+        elif (
+            client.options["allow_reconnect"]
+            and not client.is_connected
+            and type(error) not in logged
+        ):
+            logged.add(type(error))
+            reason = str(error).removeprefix("nats: ") or type(error).__name__
+            log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
+
+    async def on_reconnected() -> None:
+        logged.clear()
+        log(f"reconnected to NATS at {redact_url(url)}")
+
+    servers = [server.strip() for server in url.split(",")]
+    client = cast("Any", ReconnectingClient())
+    tls = tls_context(url)
+    try:
+        await client.connect(
+            servers=servers,
+            name=f"maxwell {name}",
+            tls=tls,
+            connect_timeout=5,
+            reconnect_time_wait=0.5,
+            # Otherwise the first connect would retry forever without reporting an error.
+            allow_reconnect=False,
+            max_reconnect_attempts=1,
+            ping_interval=PING_INTERVAL_S,
+            max_outstanding_pings=MISSED_PINGS_MAX,
+            inbox_prefix=f"_INBOX.{name}".encode(),
+            error_cb=note,
+            reconnected_cb=on_reconnected,
+        )
+    except (TimeoutError, NatsError, OSError, ValueError) as error:
+        reason = last[0] if last else error
+        if "authorization" in f"{type(reason).__name__} {reason}".lower():
+            raise NodeError(
+                f"failed to authenticate with the NATS server at {redact_url(url)}",
+                code="MX2030",
+                hint="set the user and password with MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT, "
+                f"or set {CREDS_VARIABLE} to a credentials file",
+            ) from error
+        raise unreachable_error(url, str(reason) or type(reason).__name__) from error
+    finally:
+        if not client.is_connected:
+            await client.close()  # The client leaks its socket after a rejected connection.
+    client.options |= {
+        "allow_reconnect": True,
+        "max_reconnect_attempts": -1,
+        "connect_timeout": RECONNECT_TIMEOUT_S,
+    }
+    return client
+
+
+def unreachable_error(url: str, reason: str) -> NodeError:
+    """Returns the error for an unreachable NATS server, with credentials removed."""
+    return NodeError(
+        f"failed to connect to the cluster at {redact_url(url)}: {reason}",
+        code="MX2030",
+        hint="check that the NATS server is running with JetStream enabled",
+    )
