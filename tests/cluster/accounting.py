@@ -33,6 +33,7 @@ def check_accounting(
     """
     # A node is idle for good only once no peer has a reservation for a job that it could run.
     for member in members:
+        await_true("accounts are back", lambda m=member: _holds_only_its_own(m))
         await_true(f"{member.name} has paid all", lambda m=member: _has_paid(m))
     for member in members:
         await_true(f"{member.name} is idle", lambda m=member: not m.client.supply().leased_credits)
@@ -62,7 +63,13 @@ def check_accounting(
             for receipt in found
             if receipt.identity.name in homes.get(name, ())
         ]
-        _check_total(f"{name} has paid its peers", supply.expired_credits, remote_costs, receipts)
+        paid = supply.expired_credits - supply.adopted_credits  # Returned accounts expire too.
+        _check_total(f"{name} has paid its peers", paid, remote_costs, receipts)
+
+
+def _holds_only_its_own(member: Member) -> bool:
+    names = [a.name for a in member.client.accounts() if a.node == member.name]
+    return not any("@" in name for name in names)
 
 
 def _has_paid(member: Member) -> bool:

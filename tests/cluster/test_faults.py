@@ -187,6 +187,7 @@ def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path)
     """A mixed workload survives a node crash, and all signed records reconcile."""
     a, b, c = members
     kinds = ["samples:spin.wasm", "samples:sleeper.wasm", "samples:looper.wasm"]
+    kinds += ["samples:sleeper.wasm"] * 2  # These are still alive at the crash on a slow machine.
     jobs: list[SyncProcess] = []
     for number in range(300):
         client = (a, c)[number % 2].client
@@ -196,9 +197,9 @@ def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path)
             sleep = ["sleep", "1000"]
             jobs.append(client.submit(sleep, cwd=work, carry=True, funds="1 J", restart="lost"))
         else:
-            jobs.append(
-                client.submit(kinds[number % 3], funds="1 J", restart="lost", urgency=URGENT)
-            )
+            kind = kinds[number % len(kinds)]
+            args = ["1000"] if "sleeper" in kind else []
+            jobs.append(client.submit(kind, args=args, funds="1 J", restart="lost", urgency=URGENT))
     names = {job.name for job in jobs}
     assert len(names) == 300
     before = processes_by_name(a)

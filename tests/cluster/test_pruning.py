@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.cluster.core import job_watch
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 
 
 @pytest.fixture
@@ -33,3 +33,17 @@ def test_settled_jobs_are_not_read_again(reconciler):
     reconciler.watch.sweep(job_watch.VISIT_MS, actions)
     assert (actions, reconciler.unsettled) == ([], {})
     assert sorted(reconciler.jobs) == ["a1", "a2", "a3", "a4"]
+
+
+def test_jobs_of_a_removed_node_are_kept_for_the_takeover_of_its_batches(reconciler):
+    removed = NodeRow(name="b", id="b", epoch=1, state="left", is_removed=True)
+    for row in (NodeRow(name="a", id="id", epoch=1), removed):
+        reconciler.on_node_update(row, 7, 0)
+    for number in range(8, 11):
+        name = f"b{number}"
+        reconciler.on_job_update(
+            name, JobRow(name=name, id=name, home="b", work="{}", state="ended"), number, 0
+        )
+    excess = reconciler.watch.excess_finished_jobs
+    assert ("b8", 8) not in excess(job_watch.FINISHED_MS_MIN, (), ())
+    assert ("b8", 8) in excess(job_watch.TAKEOVER_MS, (), ())

@@ -30,6 +30,7 @@ FINISHED_JOBS_MAX: Final = 1_000
 FINISHED_JOBS_MIN: Final = 50
 FINISHED_JOBS_TOTAL: Final = 10_000
 """Each node retains its share of this many finished jobs, within the two bounds above."""
+TAKEOVER_MS: Final = 120_000
 FINISHED_MS_MIN: Final = 10_000
 """A finished job's row is retained at least this long, so that waiting clients see it."""
 
@@ -46,6 +47,7 @@ class JobWatch:
         self.loaded: Final[set[str]] = set()
         self._scanning: set[str] | None = None
         """The homes for which the scan in progress is still valid."""
+        self._changed_ms = 0
         self._outbox: list[Action] = []
         self._reread_ms: dict[str, int] = {}
         self._unconfirmed: set[str] = set()
@@ -116,7 +118,7 @@ class JobWatch:
 
     def on_membership_change(self, now_ms: int) -> None:
         """Stops relying on the cached jobs of the homes that another node now coordinates."""
-        homes = self._members.ring.homes
+        homes, self._changed_ms = self._members.ring.homes, now_ms
         if self._scanning is not None:
             self._scanning &= homes
         if self.loaded - homes:
@@ -196,6 +198,8 @@ class JobWatch:
             # A batch counts its jobs on the node that holds its account.
             owner = row.superseded_on or row.home
             is_removed = owner in nodes and nodes[owner].is_removed
+            if is_removed:  # Unless it has no replica, a node is about to take its batches over.
+                is_removed = now_ms - self._changed_ms >= TAKEOVER_MS
             is_held = ring.holder_of(owner) == self._members.name or is_removed
             is_kept = row.id in kept_ids or name in kept_names
             if is_held and not is_kept and now_ms - seen.at_ms >= FINISHED_MS_MIN:

@@ -124,7 +124,9 @@ class ThermalMigration:
             with suppress(MaxwellError):
                 node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
                 self._power_mw = node.power_mw
-                listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+                listing = await self._engine.request(
+                    messages.ListProcesses(batches=False), messages.ProcessList
+                )
                 self._update_controller(
                     {process.name: process.power_mw for process in listing.processes}
                 )
