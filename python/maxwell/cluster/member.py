@@ -36,7 +36,6 @@ from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.connection import connect
-from maxwell.cluster.transport.jetstream import ClusterStore
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
@@ -57,6 +56,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.jobs.member_interface import HeldLedgers
     from maxwell.cluster.transport.connection import Client, Subscription
+    from maxwell.cluster.transport.jetstream import ClusterStore
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore
 
