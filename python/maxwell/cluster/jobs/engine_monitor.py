@@ -35,6 +35,8 @@ class EngineMonitor:
     def __init__(self, member: MemberContext, engine: EngineClient, full_mw: int) -> None:
         self._member, self._engine, self._full_mw = member, engine, full_mw
         self._asked_ms: int | None = None
+        self._exited: set[int] = set()
+        """The processes that have exited since the latest listing was requested."""
         self._has_processes = asyncio.Event()
 
     def is_responsive(self) -> bool:
@@ -45,6 +47,7 @@ class EngineMonitor:
         """Handles a process's lifecycle event."""
         self._has_processes.set()
         if change.change == "ended":
+            self._exited.add(change.process.pid)
             self._member.reconciler.capacity.on_process_exit(
                 change.process.name, change.process.pid
             )
@@ -72,6 +75,7 @@ class EngineMonitor:
         processes: list[api.Process] = []
         while True:
             self._has_processes.clear()
+            self._exited.clear()
             with suppress(MaxwellError):
                 request = messages.ListProcesses(batches=False)
                 processes = (await self._engine.request(request, messages.ProcessList)).processes
@@ -79,6 +83,7 @@ class EngineMonitor:
             loads = {
                 p.name: ProcessLoad(p.pid, p.pid in before and p.pid in sleeping, p.memory_bytes)
                 for p in processes
+                if p.outcome is None and p.pid not in self._exited
             }
             self._member.reconciler.capacity.on_sample(loads, available_memory_bytes())
             self._member.wake()
