@@ -124,6 +124,19 @@ def test_jobs_that_lack_memory_do_not_block_a_node(agent_bytes, large_jobs):
     assert len(cluster.running) == 2 + large_jobs
 
 
+@pytest.mark.parametrize("batch", ["", "j"])
+def test_retry_waits_for_the_reservation_that_lets_it_leave_its_home_node(batch):
+    cluster = Quiet()
+    core = cluster.nodes[0].core
+    cluster.add("j", restart="on-failure", retries=5, batch=batch)
+    core.amend("j", "j", lambda row: replace(row, grants=()))
+    cluster.wait()
+    cluster.finish("j", has_failed=True)
+    core.amend("j", "j", lambda row: replace(row, grants=("new",)))
+    cluster.wait()
+    assert [node for _, _, node, _ in cluster.started] == ["n0", "n1"]
+
+
 def test_lost_queue_message_is_replaced():
     cluster = Quiet(1)
     cluster.add(*"abc")

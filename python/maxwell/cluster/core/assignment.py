@@ -155,7 +155,10 @@ class JobAssignment:
             return True
         # A job goes to a node where it has failed, or that is too small, only if none is better.
         drawback = _drawback(row, node)
-        return not any(drawback) or not any(
+        if not any(drawback):
+            return True
+        row = replace(row, grants=("any",))  # A waiting job is about to get a reservation.
+        return not any(
             _drawback(row, other) < drawback and self._is_capable(row, other)
             for other in self._members.nodes.values()
         )
