@@ -2,11 +2,9 @@
 
 import hashlib
 import json
-import os
 import shlex
 import shutil
 import sys
-import tarfile
 from pathlib import Path
 
 import msgspec
@@ -245,10 +243,6 @@ def test_cluster_is_upgraded_one_node_at_a_time(user):
             lambda: tuple(n["name"] for n in get("nodes") if n["state"] == "up") == names,
         )
 
-    # Git drops modification times, so the file would be a result for a directory that is gone.
-    with tarfile.open(next(DATA.glob("cluster/a/uploads/d62bbed6*/data"))) as sent:
-        modified_s = sent.getmember("./note").mtime
-    os.utime(user.directory / "cluster/a/jobs/spread-1.3/note", (modified_s, modified_s))
     on_a = {"MAXWELL_NODE": str(user.directory / "cluster/a")}
     with LocalServer(user.directory / "cluster/nats") as server, node("a"):
         await_up("a")

@@ -7,6 +7,7 @@ environment, it blocks on a FIFO at the destination, and a failed write truncate
 from __future__ import annotations
 
 import errno
+import hashlib
 import itertools
 import os
 import stat
@@ -121,9 +122,20 @@ def extract_changes(
 
 
 def has_same_entries(first: Path, second: Path) -> bool:
-    """Returns whether `extract_changes` would find no difference between two whole archives."""
-    with tarfile.open(first, "r:") as one, tarfile.open(second, "r:") as other:
-        return _manifest(one) == _manifest(other)
+    """Returns whether two archives have the same paths with the same contents."""
+    return _contents(first) == _contents(second)
+
+
+def _contents(source: Path) -> dict[str, tuple[object, ...]]:
+    found: dict[str, tuple[object, ...]] = {}
+    with tarfile.open(source, "r:") as archive:
+        for member in archive:
+            digest, file = hashlib.sha256(), member.isfile() and archive.extractfile(member)
+            while file and (block := file.read(1 << 20)):
+                digest.update(block)
+            found[member.name] = member.type, member.linkname, digest.digest()
+    found.pop(".", None)
+    return found
 
 
 def manifest_entry(entry: TreeEntry) -> ManifestEntry:
