@@ -69,7 +69,7 @@ def test_top_and_metrics_name_the_payer_and_command(mode):
     (line,) = (line for line in screen.splitlines() if "viewers" in line)
     assert ("worker" in line) == (mode.worker is not mode.home)
     assert "ada (grant)" in screen
-    assert shlex.join(SLEEP) in [label["command"] for label in labels]
+    assert " ".join(SLEEP) in [label["command"] for label in labels]
 
 
 @pytest.mark.extended

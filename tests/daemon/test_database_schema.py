@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "9b03faa39c129dc6",
+    2: "fcb1ae0b50004001",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

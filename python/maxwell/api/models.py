@@ -90,6 +90,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     kind: Literal["module", "command"]
     what: str
     """The module or command line, as submitted."""
+    quoted: str = ""
+    """The same with shell quoting; empty in the records of earlier releases."""
     submitted_at: str
     """Submission time in UTC, ISO 8601."""
     age_ms: int

@@ -96,13 +96,15 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
     warnings = (*template.warnings, *cursor.warnings)
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
+    argv = config.command or (display_name(config.module), *config.args)
     return Process(
         name=config.name,
         pid=number,
         account=config.account,
         state="dead" if outcome else "running" if cursor.last_index else "pending",
         kind="command" if config.command else "module",
-        what=shlex.join(config.command or (display_name(config.module), *config.args)),
+        what=" ".join(argv),
+        quoted=shlex.join(argv),
         submitted_at=submitted_at.isoformat(timespec="seconds"),
         age_ms=max(0, int((time.time() - template.submitted_s) * 1_000)),
         balance_credits=0,
