@@ -251,10 +251,12 @@ def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     books.close()
     with running_daemon(tmp_path, '[node]\nbudget = "1 kJ"\n') as node:
         (account,) = node.accounts()
-        assert account.balance_credits > 999_000_000, "the escrow is refunded"
+        supply, refunded = node.supply(), account.balance_credits
+        spent = supply.burned_credits + supply.commons_credits
+        assert refunded == 1_000_000_000 - spent, "the escrow is refunded"
     with running_daemon(tmp_path, SCIENCE) as node:
         (account,) = node.accounts()
-        assert account.balance_credits <= 999_000_000 + sum(earned), (
+        assert account.balance_credits == refunded - 1_000_000 + sum(earned), (
             "the escrow is restored, less payouts"
         )
 

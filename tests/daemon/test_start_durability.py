@@ -24,8 +24,17 @@ def unwritable(node):
 
 def let_jobs_run(node):
     """Gives a job that must not start the time to do so."""
-    until_ms = node.client.info().uptime_ms + 1_500
-    await_true("time has passed", lambda: node.client.info().uptime_ms > until_ms)
+    uptimes_ms = []
+
+    def has_time_passed():
+        try:
+            uptimes_ms.append(node.client.info().uptime_ms)
+        except MaxwellError as error:  # The first failed commit fails every request in flight.
+            if error.code != "MX2007":
+                raise
+        return bool(uptimes_ms) and uptimes_ms[-1] > uptimes_ms[0] + 1_500
+
+    await_true("time has passed", has_time_passed)
 
 
 def test_submitted_job_waits_for_the_commit(tmp_path):
