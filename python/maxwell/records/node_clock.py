@@ -3,7 +3,7 @@
 The system clock can step. Linux's boot clock cannot, so a change in their difference reveals a
 step, even one that happened while the daemon was stopped. This module derives three readings:
 
-- *Steady time* advances with the boot clock, and stands still while the machine is off.
+- *Steady time* advances with the boot clock, and stops while the machine is off.
 - The *date* follows a step of the system clock only once the step has lasted for `SETTLE_NS`.
 - The *age* of a timestamp is the steady time since the system clock showed it.
 """

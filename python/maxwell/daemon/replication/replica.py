@@ -22,7 +22,7 @@ encode: Final = msgspec.json.Encoder(enc_hook=encode_path).encode
 
 
 class OfflineShare(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a home may spend from an account or grant while it cannot reach the cluster."""
+    """The part of an account or grant that its home node may spend while it is disconnected."""
 
     credits: int = 0
     limit_uj: int = 0
@@ -55,7 +55,7 @@ class Replica(msgspec.Struct):
     issuers: dict[str, bool] = {}
     """The public keys that signed the grants."""
     shares: dict[str, OfflineShare] = {}
-    """What is withheld for the home; empty while the home holds the ledger."""
+    """The amounts withheld for the home node; empty while that node holds the ledger."""
 
     def charge_leases(self) -> None:
         """Counts the credits that the holder's running jobs had drawn as paid."""
