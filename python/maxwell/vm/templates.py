@@ -16,7 +16,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.vm.channel import AgentChannel
-from maxwell.vm.checkpoint import VERSION, encode_json, verify_snapshot, write_manifest
+from maxwell.vm.checkpoint import MANIFEST, VERSION, encode_json, verify_snapshot, write_manifest
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.spec import GuestCommand
@@ -68,6 +68,15 @@ def ensure_template(machine: Machine, sandbox: Sequence[str], progress: Progress
             hint="free some disk space, or set MAXWELL_VM_DIR to another directory",
         ) from error
     return path
+
+
+def discard_template(path: Path) -> None:
+    """Marks a template that the monitor rejected, so that `ensure_template` replaces it.
+
+    This takes no lock, because the calling runner can be frozen at any time.
+    """
+    with suppress(OSError):
+        (path / MANIFEST).unlink()
 
 
 def _is_usable(path: Path) -> bool:

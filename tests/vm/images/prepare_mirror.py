@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from maxwell.vm.images.apt import Apt
-from maxwell.vm.images.build import DEFAULT_PACKAGES, ESSENTIAL_PACKAGES
+from maxwell.vm.images.build import ESSENTIAL_PACKAGES, GUEST_PACKAGES
 from vm.images.samples import write_package_index
 
 MIRROR = Path(__file__).resolve().parents[3] / "build/debian-mirror"
@@ -17,7 +17,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=MIRROR.parent) as directory:
         apt = Apt(Path(directory))
         apt.update()
-        packages = [*ESSENTIAL_PACKAGES, *DEFAULT_PACKAGES, "jq", "python3-pip"]
+        packages = [*ESSENTIAL_PACKAGES, *GUEST_PACKAGES, "jq"]
         archives = apt.download_with_dependencies(packages)[0].parent
         write_package_index(archives)
         archives.rename(MIRROR)

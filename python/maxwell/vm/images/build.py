@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.apt import Apt
-from maxwell.vm.images.chroot import PATH, run_in_tree
+from maxwell.vm.images.chroot import run_in_tree
 from maxwell.vm.images.erofs import pack_image
+from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.kernel import KERNEL_VARIABLE, cached_kernel
 from maxwell.vm.images.names import require_name
 from maxwell.vm.images.pip import pip_install
+from maxwell.vm.images.process import BUILT_IMAGE_ENV
 from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
 from maxwell.vm.images.store import Image, add_image
 from maxwell.vm.images.tools import (
@@ -42,6 +44,8 @@ DEFAULT_PACKAGES: Final = (
     "netbase",
     "procps",
 )
+GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, "git", "python3-pip", "python3-venv")
+"""The packages of every VM image. Node images share only `DEFAULT_PACKAGES`."""
 _PACKAGE: Final = re.compile(r"[a-z0-9][a-z0-9+.-]*[a-z0-9+]([=/][\w.+:~-]+)?", re.ASCII)
 _PACKAGE_MOUNT: Final = "/run/packages"
 _MERGED_DIRECTORIES: Final = ("bin", "sbin", "lib", "lib64")
@@ -58,6 +62,9 @@ DPKG_OPTIONS: Final = (
 )
 _CONFIGURATION: Final = {
     "etc/dpkg/dpkg.cfg.d/maxwell": "".join(f"{option}\n" for option in DPKG_OPTIONS),
+    # A guest's root file system is discarded on exit, so pip may install into it.
+    "etc/pip.conf": "[global]\nbreak-system-packages = true\nroot-user-action = ignore\n"
+    "disable-pip-version-check = true\n",
     "usr/sbin/policy-rc.d": "#!/bin/sh\n# Keeps packages from starting services.\nexit 101\n",
     "var/lib/dpkg/status": "",
 }
@@ -74,10 +81,10 @@ def build_image(
     requirements: Sequence[Path] = (),
     progress: Progress = no_progress,
 ) -> Image:
-    """Builds and stores an image of the host's distribution with Python.
+    """Builds and stores an image of the host's distribution with Python, pip and git.
 
     Args:
-        packages: packages to install in addition to `DEFAULT_PACKAGES`.
+        packages: packages to install in addition to `GUEST_PACKAGES`.
         pip_packages: requirement specifiers for pip.
         requirements: requirements files for pip.
 
@@ -86,14 +93,12 @@ def build_image(
     """
     names = [require_name(name) for name in names]
     check_build(packages)
-    if pip_packages or requirements:
-        packages = [*packages, "python3-pip"]
     with translate_os_errors("build the image"), staging_directory() as staging:
         root = staging / "root"
-        _install_packages(staging, root, [*DEFAULT_PACKAGES, *packages], progress)
+        _install_packages(staging, root, [*GUEST_PACKAGES, *packages], progress)
         if pip_packages or requirements:
             pip_install(root, pip_packages, requirements, progress)
-        pack_image(root, staging / "image", {"PATH": PATH, "LANG": "C.UTF-8"}, progress)
+        pack_image(root, staging / "image", BUILT_IMAGE_ENV, ImageConfig(), progress)
         return add_image(staging / "image", names=names)
 
 

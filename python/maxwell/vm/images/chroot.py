@@ -8,12 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.util.syscalls import memfd_create
+from maxwell.vm.images.process import PATH
 from maxwell.vm.images.tools import run_tool
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-
-PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 _AUDIT_ARCH_X86_64: Final = 0xC000003E
 _IGNORED_SYSCALLS: Final = {
@@ -27,7 +26,7 @@ _IGNORED_SYSCALLS: Final = {
     "sync_file_range": 277,
 }
 """These succeed without effect. The user namespace has only one user, so changing an owner would
-fail, and root owns all files in an image anyway. The tree is temporary and needs no syncing."""
+fail, and root owns all files in a built image. The tree is temporary and needs no syncing."""
 
 
 def run_in_tree(

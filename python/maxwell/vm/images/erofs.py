@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.vm.images.image_file import Metadata, append_metadata
+from maxwell.vm.images.image_file import ImageConfig, Metadata, append_metadata
 from maxwell.vm.images.staging import grant_owner_access
 from maxwell.vm.images.tools import run_tool
 
@@ -34,7 +34,9 @@ _FILES: Final = {
 """Defaults for files in /etc that container images often lack."""
 
 
-def pack_image(root: Path, output: Path, env: dict[str, str], progress: Progress) -> None:
+def pack_image(
+    root: Path, output: Path, env: dict[str, str], config: ImageConfig, progress: Progress
+) -> None:
     """Writes an image in which root owns all files. Equal trees give equal images.
 
     The image is not compressed, because an emulated guest decompresses slowly. Modification times
@@ -45,7 +47,7 @@ def pack_image(root: Path, output: Path, env: dict[str, str], progress: Progress
     newest_s = _newest_file_time(root)
     _add_defaults(root)
     write_erofs(root, output, _UUID, newest_s)  # clamps the times of what was just created
-    append_metadata(output, Metadata(env=env, description=_distribution(root)))
+    append_metadata(output, Metadata(env=env, description=_distribution(root), config=config))
 
 
 def write_erofs(root: Path, output: Path, uuid: str, newest_s: int | None = None) -> None:

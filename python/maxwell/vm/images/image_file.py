@@ -2,7 +2,7 @@
 
 An image is an EROFS file system followed by a trailer that the guest ignores: JSON metadata, padded
 with spaces to a whole block, then its length and a magic number. One digest therefore covers the
-files and the environment, and one file is all that a peer needs.
+files and the settings, and one file is all that a peer needs.
 """
 
 from __future__ import annotations
@@ -24,11 +24,28 @@ _BLOCK_BYTES: Final = 4096
 METADATA_BYTES_MAX: Final = 1 << 20
 
 
+class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """A container image's settings for a job that has no command."""
+
+    entrypoint: tuple[str, ...] = ()
+    cmd: tuple[str, ...] = ()
+    user: str = ""
+    workdir: str = ""
+    unapplied: tuple[str, ...] = ()
+    """Describes the settings and file attributes that have no effect in a VM."""
+
+    @property
+    def unapplied_warning(self) -> str:
+        return f"image settings that are not applied: {'; '.join(self.unapplied)}"
+
+
 class Metadata(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of an image's trailer."""
 
     env: dict[str, str] = {}
     description: str = ""
+    config: ImageConfig | None = None
+    """None in images from version 0.1.0."""
 
 
 def append_metadata(path: Path, metadata: Metadata) -> None:
@@ -36,7 +53,7 @@ def append_metadata(path: Path, metadata: Metadata) -> None:
     data += b" " * (-(path.stat().st_size + len(data) + _FOOTER.size) % _BLOCK_BYTES)
     if len(data) > METADATA_BYTES_MAX:
         raise VmError(
-            f"the image's environment has {len(data)} bytes; the limit is {METADATA_BYTES_MAX}",
+            f"the image's settings have {len(data)} bytes; the limit is {METADATA_BYTES_MAX}",
             code="MX2104",
             hint="shorten the image's ENV instructions",
         )

@@ -15,6 +15,7 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.images.erofs import pack_image
+from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.import_source import Source, parse_source
 from maxwell.vm.images.names import DEFAULT_NAME, require_name
 from maxwell.vm.images.staging import (
@@ -128,7 +129,7 @@ def _convert(
             raise disk_full_error(action) from None
         raise
     remove_tree(layout)
-    pack_image(staging / "root", staging / "image", _environment(config), progress)
+    pack_image(staging / "root", staging / "image", _environment(config), ImageConfig(), progress)
 
 
 def _skopeo_source(source: Source, staging: Path) -> str:

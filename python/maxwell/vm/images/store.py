@@ -16,7 +16,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
-from maxwell.vm.images.image_file import read_metadata
+from maxwell.vm.images.image_file import ImageConfig, read_metadata
 from maxwell.vm.images.names import DEFAULT_NAME, parse_digest_prefix, parse_name, require_name
 from maxwell.vm.images.staging import (
     locked,
@@ -39,7 +39,7 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """A read-only root file system."""
 
     digest: str
-    """`sha256:` and the digest of the file at `path`, which includes `env`."""
+    """`sha256:` and the digest of the file at `path`, which includes `env` and `config`."""
     path: Path
     size_bytes: int
     env: dict[str, str]
@@ -47,6 +47,7 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     names: tuple[str, ...] = ()
     description: str = ""
     created_unix_s: int = 0
+    config: ImageConfig | None = None
 
     @property
     def hex_digest(self) -> str:
@@ -197,6 +198,7 @@ def _load(hex_digest: str) -> Image | None:
         names=_names_of(path),
         description=metadata.description if metadata else "",
         created_unix_s=int(status.st_mtime),
+        config=metadata.config if metadata else None,
     )
 
 
