@@ -93,6 +93,7 @@ def test_released_row_schemas_gain_no_keys():
         {"energy_max": "7 J", "spend_max": "0.07 USD", "memory_max": "64 MiB"},
         {"confine": True, "dirs": ["/usr:/mounted:ro"], "allow_hosts": ["example.org"]},
         {"image": "other", "emulate": True, "allow_hosts": ["example.org"]},
+        {"vm": True, "disk_max": "1 GiB", "user": "app:100", "exclude": ["*.log", "!a.log"]},
         {"model_servers": ["localhost:8080"]},
     ],
     ids=json.dumps,

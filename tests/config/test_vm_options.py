@@ -1,10 +1,13 @@
-"""Parsing of the `vm`, `image` and `emulate` process keys."""
+"""Parsing of the process keys for VMs."""
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from maxwell.api.models import Submission
 from maxwell.config import parse_fleet
+from maxwell.config.schema import ENTRY_POINT
 from maxwell.config.table_reader import Source
 from maxwell.engine.subsystems.receipts import fleet_hash
 from maxwell.errors import ConfigError
@@ -36,12 +39,32 @@ def test_each_key_selects_a_confined_vm(keys):
         ({"image": ""}, "image: invalid image name"),
         ({"image": "../root.erofs"}, "image: invalid image name"),
         ({"image": "a\nb"}, "image: invalid image name"),
+        ({"disk_max": "1GiB"}, "disk_max: requires vm"),
+        ({"user": "app"}, "user: requires vm"),
+        ({"confine": True, "exclude": ["a"]}, "exclude: requires vm = true or .*--carry"),
+        ({"vm": True, "disk_max": "1MiB"}, "disk_max: "),
+        ({"vm": True, "user": ""}, "user: invalid user"),
+        ({"vm": True, "user": "a:b:c"}, "user: invalid user"),
+        ({"vm": True, "user": 2**32 - 1}, "user: invalid user"),
+        ({"vm": True, "exclude": ["./data"]}, "exclude: invalid pattern"),
+        ({"vm": True, "exclude": ["[a"]}, "exclude: invalid pattern"),
+        ({"vm": True, "exclude": ["a" * 100] * 200}, "exclude: over the limit"),
+        ({"vm": True, "command": []}, "command: must not be empty"),
         ({"is_tenant": True}, "is_tenant"),
     ],
 )
 def test_invalid_keys_are_rejected_by_name(keys, message):
     with pytest.raises(ConfigError, match=message):
         fleet(**keys)
+
+
+def test_image_needs_no_command():
+    keys = {"name": "job", "image": "nginx"}
+    submitted = msgspec.convert({"process": dict(keys)}, Submission).process
+    assert submitted["command"] == []
+    for table in (keys, submitted):
+        (process,) = parse_fleet({"process": [table]}, Path("/")).processes
+        assert (process.command, process.folder) == (ENTRY_POINT, Path("/"))
 
 
 def test_fleet_hash_covers_only_keys_that_are_set():

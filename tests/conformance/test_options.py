@@ -143,6 +143,9 @@ COMMON = {
     "--vm": Option(None, "command", None),
     "--image": Option("default", "command", None),
     "--emulate": Option(None, "command", None),
+    "--disk-max": Option("1GiB", "", None),
+    "--user": Option("nobody", "", None),
+    "--exclude": Option("*.log", "", None),
     "--json": Option(None, ALL, prints(r'(?s)\A\{.*"processes"')),
 }
 OPTIONS = {
@@ -203,6 +206,7 @@ NODE_VALUES = {
     "command_erasure_tax": True,
     "allow_emulated_tenants": True,
     "tenant_memory_max": "1 GiB",
+    "tenant_disk_max": "20 GiB",
     "tenant_hosts": [],
     "scheduler": "kernel",
 }
@@ -307,7 +311,8 @@ def test_supported_options_take_effect(subcommand, target, subtests):
 @targets()
 def test_unsupported_options_are_named(subcommand, target, subtests):
     for flag, option in OPTIONS[subcommand].items():
-        if target.kind not in option.kinds:
+        is_carried = flag == "--exclude" and target.name == "cluster-command"
+        if target.kind not in option.kinds and not is_carried:
             with subtests.test(flag):
                 probe = target.probe(flag, option.value)
                 assert probe.complains_about(flag), probe.done.err

@@ -163,6 +163,7 @@ def test_host_resources_and_excessive_limits_are_rejected(operator, tmp_path, su
         ),
         ({"spend_max": "1USD"}, {}, "MX1009", "cannot pay for model calls"),
         ({"image": "missing"}, {}, "MX2102", "image"),
+        ({"disk_max": "81GiB"}, {}, "MX1006", "limited to 80 GiB"),
         ({"memory_max": "3GiB"}, {}, "MX1006", "limited to 2 GiB"),
         ({"memory_max": "1MiB", "count": 9, "parallel": 9}, {}, "MX1006", "limited to 2 GiB"),
         ({"cores": 2}, {}, "MX1006", "requests 2 cores"),

@@ -53,6 +53,11 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     directory: str = ""
     """The SHA-256 of an uploaded tar archive that becomes the working directory of a VM."""
 
+    def __post_init__(self) -> None:
+        # Authorization and placement recognize a command by its key, also for an entry point.
+        if self.process and "image" in self.process and "module" not in self.process:
+            self.process.setdefault("command", [])
+
 
 class Upload(msgspec.Struct, kw_only=True, frozen=True):
     """The status of a file in the node's upload store."""

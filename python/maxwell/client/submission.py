@@ -49,6 +49,12 @@ class Terms(TypedDict, total=False):
     """The name or digest of the VM's image on the node; implies `vm`."""
     emulate: bool
     """Whether the VM uses emulation even if KVM works; implies `vm`."""
+    disk_max: str | None
+    """The size of a VM's disk; `10 GiB` if omitted."""
+    user: str | None
+    """The user in a VM, as `NAME|UID[:GROUP|GID]`."""
+    exclude: Sequence[str]
+    """Gitignore patterns for paths in `cwd` that are not copied to or from a VM or carried job."""
     cwd: str | os.PathLike[str] | None
     """A command's working directory, and the base for relative paths.
 
@@ -122,7 +128,8 @@ def submission(
     """Builds the submission for one job.
 
     Args:
-        target: a module path, or a command as an argument list.
+        target: a module path, or a command as an argument list. With `image`, an empty list runs
+            its entry point.
         terms: job options.
         is_away: whether the node is remote, in which case a command gets the node's environment.
 
@@ -141,7 +148,7 @@ def submission(
         process.pop("confine", None)  # A module is always sandboxed.
     else:
         argv = [*target, *terms.get("args", ())]
-        if not argv:
+        if not (argv or terms.get("image")):
             raise ConfigError(
                 "the command is empty", hint='pass an argument list such as ["python", "x.py"]'
             )

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from msgspec.structs import replace
 
 from maxwell.config.job_options import FILE_KEYS
-from maxwell.config.job_rules import requests_vm
+from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.errors import ConfigError
 from maxwell.module_resolver import resolve_file, resolve_module
 
@@ -170,7 +170,7 @@ def _check(
                 hint=GRANT_HINT if has_grant else _DIRECTORY_HINT,
             )
     directory = "/" if has_directory else process.get("folder")
-    if "command" in process and not (isinstance(directory, str) and os.path.isabs(directory)):
+    if runs_command(process) and not (isinstance(directory, str) and os.path.isabs(directory)):
         if has_grant:
             raise ConfigError(
                 f"{where}cannot run a command on a remote node with a grant",

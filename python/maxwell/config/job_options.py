@@ -6,6 +6,7 @@ Every interface takes its options from `JOB_OPTIONS`, builds a `[[process]]` tab
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
@@ -23,6 +24,10 @@ ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "pause", "stop", "ignore")
 ON_SPEND_MAX: Final = ("refuse", "pause")
 RETRIES_MAX: Final = 1_000
+DISK_BYTES_MIN: Final = 16 << 20
+DISK_BYTES_MAX: Final = 1 << 40
+_USER_OR_GROUP: Final = r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}"
+_ID_MAX: Final = 2**31 - 1
 
 LIMITS: Final = "Limits"
 ENVIRONMENT: Final = "Environment"
@@ -73,6 +78,8 @@ class JobOption:
     """Another key and the value that it must have; None stands for any value."""
     or_requires: tuple[str, ...] = ()
     """Further keys, any of which meets `requires` by having that value."""
+    applies_to_carry: bool = False
+    """Whether `--carry`, which is not a key, also meets `requires`."""
     implies: str = ""
     """A key that it sets to true."""
     excludes: str = ""
@@ -105,6 +112,29 @@ def _texts(table: Table, key: str) -> tuple[str, ...]:
 
 def _positive_energy(table: Table, key: str) -> int | None:
     return table.energy_uj(key, default=None, minimum=1)
+
+
+def _disk_size(table: Table, key: str) -> int:
+    return table.memory_bytes(
+        key, default=DISK_BYTES_MIN, minimum=DISK_BYTES_MIN, maximum=DISK_BYTES_MAX
+    )
+
+
+def _patterns(table: Table, key: str) -> tuple[str, ...]:
+    from maxwell.config.exclusions import read_exclude
+
+    return read_exclude(table, key)
+
+
+def _user(table: Table, key: str) -> str:
+    value = table.raw(key)
+    user = str(value) if type(value) is int else table.text(key, default="root")
+    if not re.fullmatch(f"{_USER_OR_GROUP}(:{_USER_OR_GROUP})?", user) or any(
+        part.isdecimal() and int(part) > _ID_MAX for part in user.split(":")
+    ):
+        hint = "use NAME or UID, optionally followed by :GROUP or :GID, such as 1000:1000"
+        table.report_error(key, f"{key}: invalid user {user[:80]!r}", code="MX1006", hint=hint)
+    return user
 
 
 JOB_OPTIONS: Final = (
@@ -151,6 +181,12 @@ JOB_OPTIONS: Final = (
         "memory_max", schema=1, is_grantable=True,
         flag=Flag("--memory-max", "SIZE", LIMITS, "run submit race",
             "Memory limit, such as 64MiB."),
+    ),
+    JobOption(
+        "disk_max", schema=5, read=_disk_size, field="disk_max_bytes", workload="command",
+        requires=("vm", True), is_grantable=True,
+        flag=Flag("--disk-max", "SIZE", LIMITS, "run submit",
+            "Size of a VM's disk, which holds its directories and /tmp.  [default: 10GiB]"),
     ),
     JobOption(
         "cores", schema=2, workload="command", is_grantable=True,
@@ -209,6 +245,18 @@ JOB_OPTIONS: Final = (
         "emulate", schema=3, read=_switch, workload="command", implies="vm", is_grantable=True,
         flag=Flag("--emulate", None, ISOLATION, "run submit",
             "Use emulation even if KVM works, which is slow and isolates less. Implies --vm."),
+    ),
+    JobOption(
+        "user", schema=5, read=_user, workload="command", requires=("vm", True), is_grantable=True,
+        flag=Flag("--user", "USER[:GROUP]", ISOLATION, "run submit",
+            "User and group that run the command in a VM, as IDs or as names from the image."),
+    ),
+    JobOption(
+        "exclude", schema=5, read=_patterns, workload="command", requires=("vm", True),
+        applies_to_carry=True, is_grantable=True,
+        flag=Flag("--exclude", "PATTERN", ISOLATION, "run submit",
+            "Do not copy matching paths in the working directory to or from a VM or a --carry "
+            "job. Uses gitignore syntax, and adds to .maxwellignore.", repeats=True),
     ),
     JobOption(
         "dirs", schema=1, requires=("confine", True), pins="always",

@@ -61,12 +61,18 @@ def requests_vm(process: Mapping[str, object]) -> bool:
     return is_enabled(process, "vm")
 
 
+def runs_command(process: Mapping[str, object]) -> bool:
+    """Returns whether a process is a command, which may be the entry point of its image."""
+    return "command" in process or ("image" in process and "module" not in process)
+
+
 def conflicts(
     process: Mapping[str, object],
     *,
     is_command: bool,
     syntax: Syntax,
     options: Sequence[JobOption] = JOB_OPTIONS,
+    is_carried: bool = False,
 ) -> Iterator[Conflict]:
     """Yields the settings of a process that do not fit its workload or its other settings.
 
@@ -78,6 +84,8 @@ def conflicts(
             continue
         if option.workload not in (None, "command" if is_command else "module"):
             yield Conflict(key, "workload", f"applies only to {option.workload}s")
+        elif is_carried and option.applies_to_carry:
+            continue
         elif option.requires and not any(
             _is_met(process, other, option.requires[1], is_command=is_command)
             for other in (option.requires[0], *option.or_requires)
@@ -86,6 +94,8 @@ def conflicts(
             keys = [other, *(o.key for o in options if o.implies == other)]
             keys += option.or_requires if is_command else ()
             settings = " or ".join(_spell(name, value, syntax) for name in keys)
+            if option.applies_to_carry:
+                settings = f"{_spell(other, value, syntax)} or `maxwell submit --carry`"
             yield Conflict(key, "requires", f"requires {settings}")
         elif option.excludes and _is_set(process, key) and _is_set(process, option.excludes):
             text = f"cannot be used with {_spell(option.excludes, None, syntax)}"

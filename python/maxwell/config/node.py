@@ -44,6 +44,7 @@ NODE_KEYS: Final = (
     "command_erasure_tax",
     "allow_emulated_tenants",
     "tenant_memory_max",
+    "tenant_disk_max",
     "tenant_hosts",
     "scheduler",
 )
@@ -135,6 +136,11 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
         tenant_memory_max_bytes=table.memory_bytes(
             "tenant_memory_max", default=TENANT_MEMORY_MAX_BYTES_DEFAULT, minimum=0, maximum=1 << 50
         ),
+        tenant_disk_max_bytes=(
+            table.memory_bytes("tenant_disk_max", default=0, minimum=0, maximum=1 << 60)
+            if table.has("tenant_disk_max")
+            else None
+        ),
         tenant_hosts=read_allow_hosts(table, "tenant_hosts"),
         scheduler="kernel" if scheduler == "kernel" else "freezer",
     )
@@ -184,6 +190,15 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
             hint="use at most 100 ms; longer slices would starve other processes",
         )
     return timed, slice_ns
+
+
+def image_process_name(image: str) -> str:
+    """Returns a valid process name for the entry point of an image.
+
+    >>> image_process_name("library/nginx:1.27")
+    'nginx'
+    """
+    return process_name(image.rpartition("/")[2].partition(":")[0])
 
 
 def process_name(module: str) -> str:

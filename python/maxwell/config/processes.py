@@ -10,7 +10,7 @@ import msgspec
 
 from maxwell.config.batches import BATCH_COUNT_MAX, COUNT_MAX, member_config
 from maxwell.config.job_options import JOB_OPTIONS
-from maxwell.config.job_rules import conflicts
+from maxwell.config.job_rules import conflicts, runs_command
 from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.schema import (
@@ -18,6 +18,7 @@ from maxwell.config.schema import (
     COMMAND_MEMORY_MAX_BYTES,
     CONFINED_MEMORY_MAX_BYTES,
     CPU_BUDGET_UJ_DEFAULT,
+    ENTRY_POINT,
     MEMORY_MAX_BYTES_DEFAULT,
     VM_MEMORY_LIMIT_BYTES,
     VM_MEMORY_MAX_BYTES,
@@ -64,6 +65,8 @@ def read_process(
         if read and table.has(option.key) and (value := read(table, option.key)) is not None:
             fields[option.field or option.key] = value
     vm, image = _read_vm(table)
+    if image and runs_command(table.data) and not fields.get("command"):
+        fields["command"] = ENTRY_POINT
     confine = vm or table.boolean("confine", default=False)
     env_files, env = _read_environment(table, base_dir)
     config = ProcessConfig(
@@ -125,10 +128,12 @@ def _read_cores(table: Table) -> int:
 
 def _check_workload(table: Table) -> None:
     """Requires a module or a command, and rejects keys that do not fit it or each other."""
-    is_command = table.has("command")
+    is_command = runs_command(table.data)
     key, example = ("command", '["gzip", "-k", "x"]') if is_command else ("module", '"x.wasm"')
-    table.required(key, example=example)
-    if table.data.get(key) in ("", [], ()):
+    has_entry_point = is_command and table.has("image")
+    if not has_entry_point:
+        table.required(key, example=example)
+    if not has_entry_point and table.data.get(key) in ("", [], ()):
         hint = f"specify a {key}, such as {example}"
         table.report_error(key, f"{key}: must not be empty", code="MX1003", hint=hint)
     for key, rule, text, hint in conflicts(table.data, is_command=is_command, syntax="file"):
@@ -215,7 +220,7 @@ def _read_memory_max(table: Table, *, confine: bool, vm: bool) -> int:
 def _read_working_directory(table: Table, base_dir: Path) -> Path | None:
     if not table.has("folder"):
         # Set explicitly, because a daemon accepts fleets from many directories.
-        return base_dir if table.has("command") else None
+        return base_dir if runs_command(table.data) else None
     directory = base_dir / os.path.expanduser(table.text("folder", default=""))
     if not directory.is_dir():
         table.report_error("folder", f"folder: no such directory: {directory}", code="MX1015")

@@ -22,6 +22,10 @@ VM_MEMORY_MAX_BYTES: Final = 512 << 20
 """The default memory limit of a command in a VM."""
 VM_MEMORY_LIMIT_BYTES: Final = 512 << 30
 """The largest `memory_max` of a VM. QEMU's default processor addresses 1 TiB."""
+VM_DISK_MAX_BYTES: Final = 10 << 30
+"""The default size of a VM's sparse disk."""
+ENTRY_POINT: Final = ("ENTRYPOINT",)
+"""The `command` of a VM that runs the entry point of its image."""
 TENANT_MEMORY_MAX_BYTES_DEFAULT: Final = 2 << 30
 """Enough for four VMs with the default memory limit."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
@@ -85,6 +89,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether remote grant holders may run VMs under emulation."""
     tenant_memory_max_bytes: int = TENANT_MEMORY_MAX_BYTES_DEFAULT
     """Limit on the total `memory_max` of the VMs that one grant's remote holders run."""
+    tenant_disk_max_bytes: int | None = None
+    """The same for `disk_max`. None allows a default disk for each VM that fits in memory."""
     tenant_hosts: tuple[str, ...] = ()
     """The hosts that remote grant holders may list in `allow_hosts`."""
     scheduler: SchedulerName = "freezer"
@@ -218,7 +224,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     module: str = ""
     """WebAssembly module to run; mutually exclusive with `command`."""
     command: tuple[str, ...] = ()
-    """Linux command to run, with its arguments."""
+    """Linux command to run, with its arguments, or `ENTRY_POINT`."""
     confine: bool = False
     """Whether the command is sandboxed to its working directory and system directories."""
     vm: bool = False
@@ -227,6 +233,12 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The name or digest of the VM's root image; empty selects the default image."""
     emulate: bool = False
     """Whether the VM uses emulation even if KVM works."""
+    disk_max_bytes: int = VM_DISK_MAX_BYTES
+    """The size of the VM's disk."""
+    user: str = ""
+    """The VM's user as `NAME|UID[:GROUP|GID]`; empty selects the default."""
+    exclude: tuple[str, ...] = ()
+    """Gitignore patterns for paths in `folder` that are not copied to or from the VM."""
     folder: Path | None = None
     """The command's working directory; None means the fleet file's directory."""
     env_only: bool = False

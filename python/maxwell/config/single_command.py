@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from maxwell.config.cores import standalone_cores
 from maxwell.config.job_options import FLAG_NAMES, PROCESS_KEYS
 from maxwell.config.job_rules import requests_vm
-from maxwell.config.node import parse_node, process_name
+from maxwell.config.node import image_process_name, parse_node, process_name
 from maxwell.config.processes import COMMAND_MEMORY_MIN_BYTES, read_process
-from maxwell.config.schema import CPU_BUDGET_UJ_DEFAULT, AccountConfig, FleetConfig
+from maxwell.config.schema import CPU_BUDGET_UJ_DEFAULT, ENTRY_POINT, AccountConfig, FleetConfig
 from maxwell.config.table_reader import Source, Table
 from maxwell.errors import ConfigError
 from maxwell.units import parse_bytes
@@ -92,7 +92,9 @@ def _read_command(argv: Sequence[str], keys: dict[str, object], cwd: str | None)
     Those are arguments and directories of any size and encoding, any name, and a memory limit
     below the minimum, where 0 selects the default.
     """
-    name = str(keys.get("name") or process_name(argv[0]))
+    is_entry_point = "image" in keys and tuple(argv) in ((), ENTRY_POINT)
+    default = image_process_name(str(keys["image"])) if is_entry_point else process_name(argv[0])
+    name = str(keys.get("name") or default)
     tiny_bytes = 0
     if "memory_max" in keys and not requests_vm(keys):
         limit = parse_bytes(cast("str", keys["memory_max"]), what=FLAG_NAMES["memory_max"])
@@ -106,7 +108,7 @@ def _read_command(argv: Sequence[str], keys: dict[str, object], cwd: str | None)
         spec,
         name=name,
         account=name,
-        command=tuple(argv),
+        command=tuple(argv) or ENTRY_POINT,
         folder=None if cwd is None else Path(cwd),
         memory_max_bytes=tiny_bytes or spec.memory_max_bytes,
     )

@@ -68,6 +68,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
     """Host paths that are neither copied in nor written back."""
     replaced: tuple[tuple[str, bytes], ...] = ()
     """Host paths whose content in the guest is replaced. They are never written back."""
+    patterns: tuple[str, ...] = ()
+    """Gitignore patterns for further paths that are neither copied in nor written back."""
 
 
 class Services(msgspec.Struct, frozen=True, kw_only=True):

@@ -94,6 +94,11 @@ if TYPE_CHECKING:
     "rejects them all.  [default: 2GiB]",
 )
 @click.option(
+    "--tenant-disk-max",
+    metavar="SIZE",
+    help="Limit on the total --disk-max of those VMs.  [default: 40 times --tenant-memory-max]",
+)
+@click.option(
     "--tenant-host",
     "tenant_hosts",
     multiple=True,
@@ -157,6 +162,7 @@ def command(
     tls_key: Path | None,
     allow_emulated_tenants: bool,
     tenant_memory_max: str | None,
+    tenant_disk_max: str | None,
     tenant_hosts: tuple[str, ...],
     usage_days: int,
     join: str | None,
@@ -211,6 +217,7 @@ def command(
         "scheduler": scheduler,
         "allow_emulated_tenants": allow_emulated_tenants or None,
         "tenant_memory_max": tenant_memory_max,
+        "tenant_disk_max": tenant_disk_max,
         "tenant_hosts": list(tenant_hosts) or None,
     }
     fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})

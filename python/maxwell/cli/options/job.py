@@ -91,7 +91,10 @@ def check_flags(subcommand: str, values: Mapping[str, object], *, is_command: bo
     """
     options = options_of(subcommand)
     process = process_table(values, options)
-    for conflict in conflicts(process, is_command=is_command, syntax="flag", options=options):
+    is_carried = bool(values.get("carry"))
+    for conflict in conflicts(
+        process, is_command=is_command, syntax="flag", options=options, is_carried=is_carried
+    ):
         message = f"{FLAG_NAMES[conflict.key]} {conflict.text}"
         if conflict.key == "confine":
             message += "; modules are always sandboxed"

@@ -56,7 +56,7 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
-    versions += [QUEUE_SCHEMA] if row.encrypted_env else []
+    versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

@@ -14,8 +14,10 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 import msgspec
 
 from maxwell.client.upload_selection import RESOURCE_FILE_KEYS, tables_of
+from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_options import FILE_KEYS
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.node import image_process_name
 from maxwell.config.schema import AccountConfig
 from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
@@ -124,6 +126,10 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
             code="MX1009",
             hint="move the files into the working directory, or omit --carry to run on this node",
         )
+    if body.carry and body.process and "command" in body.process and not requests_vm(body.process):
+        requested_patterns(body.process)  # The cluster applies them when it copies the directory.
+        process = {key: value for key, value in body.process.items() if key != "exclude"}
+        body = msgspec.structs.replace(body, process=process)
     if body.directory:
         _check_directory(body)
     if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
@@ -304,7 +310,7 @@ def _program(keys: Mapping[str, object]) -> str:
     """Returns the module, executable or sandboxed script from which a process gets its name."""
     command = keys.get("command")
     if not isinstance(command, list) or not command:
-        return str(keys.get("module", ""))
+        return str(keys.get("module") or image_process_name(str(keys.get("image", ""))))
     argv = [str(word) for word in cast("list[object]", command[:2])]
     return argv[-1] if keys.get("confine") and argv[-1].endswith(".py") else argv[0]
 

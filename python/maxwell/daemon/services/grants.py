@@ -21,7 +21,7 @@ from maxwell.api import models as api
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.services.tenants import check_tenant_memory, tenant_environment
+from maxwell.daemon.services.tenants import check_tenant_capacity, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
@@ -437,7 +437,7 @@ class GrantManager:
             digest = None if process.command else admitted[process.name].digest
             self._verified_token(text).check(now_s=now_s, module=digest)
             if process.is_tenant:
-                check_tenant_memory(self._engine.config, process, self._processes())
+                check_tenant_capacity(self._engine.config, process, self._processes())
 
     def _environment(self, env: dict[str, str], text: str) -> dict[str, str]:
         """Returns an environment that lets a command delegate its grant to child jobs."""

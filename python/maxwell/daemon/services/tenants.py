@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.schema import VM_DISK_MAX_BYTES
 from maxwell.errors import ConfigError, VmError
 from maxwell.grants.token import grant_of
 from maxwell.units import format_bytes
@@ -51,7 +52,7 @@ def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bo
     Raises:
         MaxwellError: MX2108 if it must not be emulated; MX1006 or MX1009 if it exceeds a limit.
     """
-    check_tenant_memory(node, process, ())
+    check_tenant_capacity(node, process, ())
     _check_hosts(node, process)
     if is_emulated and not node.allow_emulated_tenants:
         remove = "omit --emulate, or " if process.emulate else ""
@@ -64,26 +65,27 @@ def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bo
         )
 
 
-def check_tenant_memory(
+def check_tenant_capacity(
     node: NodeConfig, process: ProcessConfig, active: Iterable[ProcessConfig]
 ) -> None:
-    """Checks that a VM and its grant's `active` VMs fit the limit; raises `ConfigError`."""
+    """Checks that a VM and its grant's `active` VMs fit the limits; raises `ConfigError`."""
     grant = grant_of(process.account)
-    used = sum(
-        _reserved_bytes(other)
-        for other in active
-        if other.is_tenant and not other.index and grant_of(other.account) == grant
-    )
-    needed, limit = _reserved_bytes(process), node.tenant_memory_max_bytes
-    if used + needed > limit:
-        in_use = f", of which {format_bytes(used)} is in use" if used else ""
-        raise ConfigError(
-            f"memory_max: the job needs {format_bytes(needed)}, but the VMs of one grant are "
-            f"limited to {format_bytes(limit)}{in_use}",
-            code="MX1006",
-            hint="lower --memory-max or --parallel, wait for other jobs to exit, or ask the node's "
-            "owner to raise `maxwell up --tenant-memory-max`",
-        )
+    others = [p for p in active if p.is_tenant and not p.index and grant_of(p.account) == grant]
+    disk_bytes = node.tenant_disk_max_bytes
+    if disk_bytes is None:
+        disk_bytes = node.tenant_memory_max_bytes * VM_DISK_MAX_BYTES // VM_BYTES_MIN
+    for resource, limit in (("memory", node.tenant_memory_max_bytes), ("disk", disk_bytes)):
+        used = sum(_reserved_bytes(other)[resource] for other in others)
+        needed = _reserved_bytes(process)[resource]
+        if used + needed > limit:
+            in_use = f", of which {format_bytes(used)} is in use" if used else ""
+            raise ConfigError(
+                f"{resource}_max: the job needs {format_bytes(needed)}, but the VMs of one grant "
+                f"are limited to {format_bytes(limit)}{in_use}",
+                code="MX1006",
+                hint=f"lower --{resource}-max or --parallel, wait for other jobs to exit, or ask "
+                f"the node's owner to raise `maxwell up --tenant-{resource}-max`",
+            )
 
 
 def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
@@ -111,9 +113,12 @@ def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
     return {}
 
 
-def _reserved_bytes(process: ProcessConfig) -> int:
+def _reserved_bytes(process: ProcessConfig) -> dict[str, int]:
     copies = min(process.count, process.parallel or 1)
-    return copies * max(process.memory_max_bytes, VM_BYTES_MIN)
+    return {
+        "memory": copies * max(process.memory_max_bytes, VM_BYTES_MIN),
+        "disk": copies * process.disk_max_bytes,
+    }
 
 
 def _check_hosts(node: NodeConfig, process: ProcessConfig) -> None:

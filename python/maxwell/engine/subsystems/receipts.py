@@ -67,6 +67,7 @@ LEGACY_NODE_VALUES: Final = {
     "command_erasure_tax": False,
     "allow_emulated_tenants": False,
     "tenant_memory_max_bytes": TENANT_MEMORY_MAX_BYTES_DEFAULT,
+    "tenant_disk_max_bytes": None,
     "tenant_hosts": (),
     "scheduler": "freezer",
 }

@@ -14,6 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from maxwell.config.job_options import options_of
 from maxwell.config.job_rules import conflicts, process_table
+from maxwell.config.schema import ENTRY_POINT
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
 from maxwell.runner.command import launch
@@ -45,7 +46,7 @@ class CompletedCommand(subprocess.CompletedProcess[Any]):
 
 
 def run(
-    args: Sequence[str | os.PathLike[str]],
+    args: Sequence[str | os.PathLike[str]] = (),
     *,
     budget: str | None = None,
     power: str | None = None,
@@ -62,6 +63,9 @@ def run(
     vm: bool = False,
     image: str | None = None,
     emulate: bool = False,
+    disk_max: str | None = None,
+    user: str | None = None,
+    exclude: Sequence[str] = (),
     dirs: Sequence[str] | Mapping[str, str] = (),
     allow_hosts: Sequence[str] = (),
     model_servers: Sequence[str] = (),
@@ -87,7 +91,8 @@ def run(
         done.stdout, done.returncode, done.bill.energy_uj
 
     Args:
-        args: the program and its arguments. No shell is used.
+        args: the program and its arguments. No shell is used. With `image`, the default is the
+            image's entry point.
         budget: the run's budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
             else to 10 kJ with `spend_max`, else to 10 J, or 100 J for a VM.
         power: a power cap to use instead of a budget, such as `"10 W"`.
@@ -111,6 +116,9 @@ def run(
         image: the name or digest of the VM's image; implies `vm`. The default is Debian with
             Python, which is built on first use.
         emulate: whether to use emulation even if KVM works; implies `vm`.
+        disk_max: the size of the VM's disk; 10 GiB by default.
+        user: the user in the VM, as `"NAME|UID[:GROUP|GID]"`.
+        exclude: gitignore patterns for paths in `cwd` that are not copied to or from the VM.
         dirs: additional directories for the sandbox, each as `"HOST[:GUEST][:ro]"`, or a mapping
             from guest to host paths. Host paths are relative to the caller's working directory.
         allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
@@ -145,6 +153,8 @@ def run(
     job = {**locals(), "env": None, "vm": vm or image is not None, "image": image or None}
     process = process_table(job, options_of("run"))
     argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
+    if image and not argv:
+        argv = ENTRY_POINT
     if not argv:
         raise ConfigError(
             "no command specified",
