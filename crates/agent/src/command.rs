@@ -17,6 +17,7 @@ use nix::unistd::Pid;
 use crate::frame::{self, Frame, Outbox};
 use crate::streams::{STDERR, STDIN, STDOUT, Streams};
 use crate::sys;
+use crate::user::{self, User};
 
 const CGROUP: &str = "/sys/fs/cgroup/command";
 const PROCESSES_MAX: &str = "4096";
@@ -39,6 +40,7 @@ pub(crate) struct Command {
     arguments: Vec<OsString>,
     variables: Vec<(OsString, OsString)>,
     directory: OsString,
+    user: User,
     /// The standard streams, until the command starts.
     stdio: Option<[OwnedFd; 3]>,
     pid: Option<i32>,
@@ -90,6 +92,11 @@ impl Command {
         }
     }
 
+    pub(crate) fn set_user(&mut self, frame: Frame) -> io::Result<()> {
+        self.user = User::decode(frame)?;
+        Ok(())
+    }
+
     /// Applies a START frame, and opens the standard streams.
     pub(crate) fn configure(&mut self, mut frame: Frame, streams: &mut Streams) -> io::Result<()> {
         let flags = frame.argument;
@@ -116,11 +123,13 @@ impl Command {
     fn spawn(&mut self) -> io::Result<()> {
         let [stdin, stdout, stderr] = self.stdio.take().ok_or_else(frame::malformed)?;
         let (program, arguments) = self.arguments.split_first().ok_or_else(frame::malformed)?;
+        user::grant_common_access([&stdin, &stdout, &stderr])?;
+        self.user.prepare_directories(self.directory.as_ref())?;
         let mut command = process::Command::new(program);
         command.args(arguments).env_clear().envs(self.variables.drain(..));
         command.current_dir(&self.directory).stdin(stdin).stdout(stdout).stderr(stderr);
         let procs = File::options().write(true).open(format!("{CGROUP}/cgroup.procs"))?;
-        sys::isolate_child(&mut command, procs.into());
+        sys::isolate_child(&mut command, procs.into(), self.user.clone());
         self.pid = Some(command.spawn()?.id().cast_signed());
         Ok(())
     }

@@ -17,6 +17,7 @@ mod listeners;
 mod placeholder;
 mod streams;
 mod sys;
+mod user;
 
 use std::env;
 use std::ffi::OsString;

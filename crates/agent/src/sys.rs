@@ -12,6 +12,8 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::SigSet;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, accept4, socket};
 
+use crate::user::User;
+
 const RNDADDENTROPY: libc::Ioctl = 0x4008_5203;
 const RNDRESEEDCRNG: libc::Ioctl = 0x5207;
 
@@ -56,13 +58,19 @@ pub(crate) fn inherited(fd: RawFd) -> BorrowedFd<'static> {
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
-/// Makes a child join a cgroup, lead a process group and unblock all signals before it executes.
-pub(crate) fn isolate_child(command: &mut Command, cgroup_procs: OwnedFd) {
+/// Makes a child join a cgroup, lead a process group, become `user` and unblock all signals.
+pub(crate) fn isolate_child(command: &mut Command, cgroup_procs: OwnedFd, user: User) {
     command.process_group(0);
-    // SAFETY: the closure makes only async-signal-safe system calls.
+    // SAFETY: the closure makes only async-signal-safe system calls, and owns the list of groups.
     unsafe {
         command.pre_exec(move || {
             nix::unistd::write(&cgroup_procs, b"0")?;
+            if libc::setgroups(user.groups.len(), user.groups.as_ptr()) < 0
+                || libc::setgid(user.gid) < 0
+                || libc::setuid(user.uid) < 0
+            {
+                return Err(io::Error::last_os_error());
+            }
             Ok(SigSet::empty().thread_set_mask()?)
         });
     }

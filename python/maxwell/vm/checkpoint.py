@@ -150,3 +150,17 @@ def incompatibility(snapshot: Backend, host: Backend) -> str:
         rates = snapshot.tsc_khz // 1_000, host.tsc_khz // 1_000
         return f"the snapshot needs a {rates[0]} MHz processor clock, but the node has {rates[1]}"
     return ""
+
+
+def move_incompatibility(source: Backend, host: Backend) -> str:
+    """Extends `incompatibility` for a VM that can stay where it is.
+
+    An older KVM may reject the state that a newer one saved. A node still tries to restore its own
+    checkpoints after any change of kernel, because refusing would lose them for certain.
+    """
+    if reason := incompatibility(source, host):
+        return reason
+    saved, here = ([*map(int, re.findall(r"\d{1,9}", x.host_kernel)[:2])] for x in (source, host))
+    if here and here < saved:
+        return f"the snapshot needs Linux {source.host_kernel}, but the node has {host.host_kernel}"
+    return ""

@@ -19,6 +19,7 @@ from maxwell.units import format_bytes
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
 from maxwell.vm.files.shares import plan_shares, share_bytes
 from maxwell.vm.images.boot_files import boot_files
+from maxwell.vm.images.process import process_variables, resolve_process
 from maxwell.vm.images.store import resolve_image
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.monitors.selection import select_backend
@@ -40,7 +41,6 @@ MONITOR_MIB: Final = 384
 """Host memory for the runner, its stream buffers, the monitor and its translated code."""
 VCPUS_MAX: Final = 32
 """Firecracker's limit."""
-_DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _RUNNER: Final = "import sys; sys.path += sys.argv[1:3]; from maxwell.vm.runner import main; main()"
 
 
@@ -93,6 +93,7 @@ def prepare_vm(
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
     image = resolve_image(spec.image, progress)
+    resolve_process(image, spec.command, spec.user)  # Fails before a template is built.
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), progress)
     template = ensure_template(machine, sandbox, progress)
     excluded = tuple(path for share in shares for path in share.excluded)
@@ -184,12 +185,17 @@ def wrap(
     names = {*VARIABLES} - {"PATH"} | {*confinement.env}
     passed = {name: value for name, value in environ.items() if name in names}
     passed = confinement.blank_keys(passed, network)
-    variables = {"HOME": "/root", "PATH": _DEFAULT_PATH, **prepared.image.env, **passed}
-    variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": shares[0].guest}
+    process = resolve_process(prepared.image, spec.command, spec.user)
+    account, directory = process.account, process.directory or shares[0].guest
+    variables = process_variables(prepared.image, account, passed, confinement.env)
+    variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": directory}
     command = GuestCommand(
-        argv=spec.command,
+        argv=process.argv,
         environ=variables | _guest_api_variables(variables, services),
-        cwd=shares[0].guest,
+        cwd=directory,
+        uid=account.uid,
+        gid=account.gid,
+        groups=account.groups,
         memory_max_bytes=spec.memory_max_bytes,
         gateway_port=gateway_port,
         proxy_ports=tuple(proxy_ports),
@@ -200,6 +206,7 @@ def wrap(
         command=command,
         shares=shares,
         services=services,
+        warnings=process.warnings,
         template=prepared.template,
         checkpoint="" if checkpoint is None else str(checkpoint.absolute()),
     )

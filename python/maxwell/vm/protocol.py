@@ -48,6 +48,7 @@ class Kind(IntEnum):
     RESIZE = 22  # none; u16 rows and columns
     SYNC = 23  # 1 to repeat earlier changes. Requests one change set on the FILES stream.
     QUIESCE = 24  # the last frame before a snapshot
+    USER = 31  # number of groups; u32 user, group and groups, then NUL-separated share paths
     # Guest to host.
     READY = 32  # protocol version. Answers WAKE.
     STARTED = 33  # error number, or 0 if the command is running

@@ -78,6 +78,7 @@ class Session:
     ) -> None:
         self._monitor = monitor
         self._command = command
+        self._share_paths = [share.guest for share in spec.shares]
         self._services = ServiceConnector(command, spec.services)
         self.state: Final = state
         self.channel: Final = AgentChannel(monitor, state.deferred)
@@ -97,6 +98,9 @@ class Session:
             if len(payload := os.fsencode(text)) >= protocol.PAYLOAD_BYTES_MAX:
                 raise VmError(f"{kind.name.lower()} is longer than 128 KiB: {text[:40]}...")
             send(kind, 0, payload)
+        ids = (command.uid, command.gid, *command.groups)
+        paths = os.fsencode("\0".join(self._share_paths))
+        send(Kind.USER, len(command.groups), struct.pack(f"<{len(ids)}I", *ids) + paths)
         for port in filter(None, (command.gateway_port, *command.proxy_ports)):
             send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
         mode, umask = output_mode(), os.umask(0o077)

@@ -28,6 +28,10 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the guest's processor. A snapshot can be restored only on the same one."""
     tsc_khz: int
     """The rate of the host's time stamp counter, which is the guest's clock."""
+    host_kernel: str = ""
+    """The release of the kernel that provides KVM; empty under emulation, or if unknown."""
+    fallback_reason: str = ""
+    """The reason why no preferred monitor is used."""
 
     @property
     def is_emulated(self) -> bool:
@@ -37,9 +41,10 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
     def description(self) -> str:
         """The monitor's name, with the drawbacks of emulation if it is used."""
         name = f"{'QEMU' if self.monitor == 'qemu' else 'Firecracker'} {self.version}"
+        reason = f" ({self.fallback_reason})" if self.fallback_reason else ""
         if self.is_emulated:
-            return f"{name} with emulation, which is slow and isolates less than KVM"
-        return f"{name} with KVM"
+            return f"{name} with emulation, which is slow and isolates less than KVM{reason}"
+        return f"{name} with KVM{reason}"
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +99,9 @@ class GuestCommand(msgspec.Struct, frozen=True, kw_only=True):
     gateway_port: int = 0
     proxy_ports: tuple[int, ...] = ()
     """The HTTP proxy's port, followed by the forwarded loopback ports."""
+    uid: int = 0
+    gid: int = 0
+    groups: tuple[int, ...] = ()
 
 
 class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -109,6 +117,8 @@ class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The snapshot to start from; empty boots the kernel."""
     checkpoint: str = ""
     """A checkpoint to resume instead of starting `command`."""
+    warnings: tuple[str, ...] = ()
+    """Reported when the command first starts."""
 
 
 class Launch(msgspec.Struct, frozen=True):

@@ -46,7 +46,7 @@ async def prepare_host(row: JobRow) -> None:
 
 async def require_compatible(row: JobRow, source: Backend) -> None:
     """Raises MX2106 unless this node can restore a checkpoint that `source` wrote."""
-    from maxwell.vm.checkpoint import incompatibility
+    from maxwell.vm.checkpoint import move_incompatibility
 
-    if difference := incompatibility(source, await backend_for(row)):
+    if difference := move_incompatibility(source, await backend_for(row)):
         raise VmError(difference, code="MX2106")
