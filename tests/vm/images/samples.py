@@ -19,8 +19,8 @@ from maxwell.vm.images.kernel import MODULES
 from maxwell.vm.images.store import Image, add_image
 
 ELF = b"\x7fELF kernel"
-Member = tuple[str, int, bytes | str | None]
-"""A name, a mode, and a file's content, a link's target or None for a directory."""
+Member = tuple[str, int, bytes | str | None] | tuple[str, int, bytes | str | None, dict]
+"""A name, a mode, a file's content, a link's target or None for a directory, and other fields."""
 
 
 def image_file(path: Path, content: bytes = b"root", **env: str) -> Path:
@@ -96,7 +96,7 @@ def write_package_index(repository: Path) -> None:
 def tar(members: Iterable[Member]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name, mode, content in members:
+        for name, mode, content, *fields in members:
             info = tarfile.TarInfo(name)
             info.mode, info.mtime, info.uid = mode, 1_700_000_000, 1234
             if isinstance(content, bytes):
@@ -104,6 +104,8 @@ def tar(members: Iterable[Member]) -> bytes:
             else:
                 info.type = tarfile.DIRTYPE if content is None else tarfile.SYMTYPE
                 info.linkname = content or ""
+            for key, value in dict(*fields).items():
+                setattr(info, key, value)
             archive.addfile(info, io.BytesIO(content) if isinstance(content, bytes) else None)
     return buffer.getvalue()
 
@@ -115,6 +117,7 @@ def docker_archive(
     tags: Sequence[str] = (),
     env: Sequence[str] = (),
     architecture: str = "amd64",
+    **settings: object,
 ) -> Path:
     """Writes a file in the format of `docker save`."""
     blobs = {f"{index}/layer.tar": tar(layer) for index, layer in enumerate(layers)}
@@ -122,7 +125,7 @@ def docker_archive(
     config = {
         "architecture": architecture,
         "os": "linux",
-        "config": {"Env": env, "User": "unknown"},
+        "config": {"Env": env, "User": "unknown", **settings},
         "rootfs": {"type": "layers", "diff_ids": digests},
     }
     manifest = [{"Config": "config.json", "RepoTags": tags, "Layers": list(blobs)}]

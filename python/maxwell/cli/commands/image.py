@@ -75,7 +75,7 @@ def build(
     update_kernel: bool,
     json: bool,
 ) -> int:
-    """Build an image with Python from this system's package sources.
+    """Build an image with Python, pip and git from this system's package sources.
 
     Prints the image's digest. Also downloads the guest kernel if it is not cached, so that VMs then
     start without a network.
@@ -122,13 +122,15 @@ def import_(
     """Import a Docker or OCI image, and print its digest.
 
     SOURCE is a registry reference such as python:3-slim, a file from `docker save`, an OCI archive
-    or layout, or docker-daemon:NAME:TAG. The image's files and ENV are kept. Its ENTRYPOINT, CMD,
-    USER and WORKDIR are ignored. Needs skopeo and umoci.
+    or layout, or docker-daemon:NAME:TAG. The image keeps its files' owners and modes, and its ENV.
+    Its ENTRYPOINT, CMD, USER and WORKDIR apply to a job without a command. Needs skopeo and umoci.
     """
     from maxwell.vm.images.importer import import_image
 
     with _clean_up_on_signals(), step_progress(settings) as progress:
         image = import_image(source, names, insecure=insecure, progress=progress)
+    if image.config and image.config.unapplied:
+        print_warning(printable(image.config.unapplied_warning))
     _print_image(image, settings, json=json)
     return 0
 

@@ -6,6 +6,7 @@ import gzip
 import os
 import re
 import shutil
+import tarfile
 import zlib
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -15,9 +16,10 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.images.erofs import pack_image
-from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.import_source import Source, parse_source
+from maxwell.vm.images.layer_attributes import LayerAttributes
 from maxwell.vm.images.names import DEFAULT_NAME, require_name
+from maxwell.vm.images.oci_config import RunConfig
 from maxwell.vm.images.staging import (
     disk_full_error,
     no_progress,
@@ -51,14 +53,10 @@ class _Manifest(msgspec.Struct):
     layers: list[_Descriptor] = []
 
 
-class _RunConfig(msgspec.Struct, rename="pascal"):
-    env: list[str] | None = None
-
-
 class _Config(msgspec.Struct):
     architecture: str = "unknown"
     os: str = "unknown"
-    config: _RunConfig | None = None
+    config: RunConfig | None = None
 
 
 def import_image(
@@ -102,10 +100,11 @@ def _convert(
     # Older versions of umoci cannot read zstd layers. Layers that are already gzip are not changed.
     copy = [*_SKOPEO, "copy", "--quiet", "--remove-signatures"]
     copy += ["--dest-compress-format=gzip", "--dest-compress-level=1"]
-    if insecure or source.is_loopback_registry:
-        copy.append("--src-tls-verify=false")
-    copy += [_skopeo_source(source, staging), "oci:layout:image"]
-    run_tool(copy, action, cwd=staging, hint=_hint(source))
+    is_verified = not (insecure or source.is_loopback_registry)
+    copy += [] if is_verified else ["--src-tls-verify=false"]
+    name = _skopeo_source(source, staging)
+    run_tool([*copy, name, "oci:layout:image"], action, cwd=staging, hint=_hint(source))
+    original = _original_settings(name, staging, action, is_verified=is_verified)
     (staging / "source").unlink(missing_ok=True)
     layout = staging / "layout"
     (entry,) = _read_json(layout / "index.json", _Index, action).manifests
@@ -128,8 +127,38 @@ def _convert(
         if size > shutil.disk_usage(staging).free:
             raise disk_full_error(action) from None
         raise
+    progress("reading the files' owners")
+    attributes = _read_attributes([_blob_path(layout, x) for x in manifest.layers], action)
     remove_tree(layout)
-    pack_image(staging / "root", staging / "image", _environment(config), ImageConfig(), progress)
+    settings = config.config or RunConfig()
+    settings.healthcheck = settings.healthcheck or original.healthcheck
+    image_config = settings.image_config(attributes.describe_losses())
+    pack_image(staging / "root", staging / "image", settings.environment(), image_config, progress)
+    attributes.apply(staging / "image")
+
+
+def _original_settings(name: str, staging: Path, action: str, *, is_verified: bool) -> RunConfig:
+    """Reads the source's settings. Converting a Docker image to OCI drops its HEALTHCHECK."""
+    argv = [*_SKOPEO, "inspect", "--config", "--raw"]
+    argv += [] if is_verified else ["--tls-verify=false"]
+    output = "".join(run_tool([*argv, name], action, cwd=staging, check=False))
+    with suppress(msgspec.DecodeError, RecursionError):
+        return msgspec.json.decode(output, type=_Config).config or RunConfig()
+    return RunConfig()
+
+
+def _read_attributes(layers: Sequence[Path], action: str) -> LayerAttributes:
+    attributes = LayerAttributes()
+    for number, layer in enumerate(layers, 1):
+        try:
+            attributes.add_layer(layer)
+        except (tarfile.TarError, EOFError, ValueError, zlib.error) as error:
+            raise VmError(
+                f"cannot {action}: layer {number} is invalid: {error}",
+                code="MX2104",
+                hint="build or save the image again",
+            ) from None
+    return attributes
 
 
 def _skopeo_source(source: Source, staging: Path) -> str:
@@ -188,9 +217,3 @@ def _read_json(path: Path, type_: type[_Document], action: str) -> _Document:
             code="MX2104",
             hint="check that it is a container image, with `skopeo inspect`",
         ) from None
-
-
-def _environment(config: _Config) -> dict[str, str]:
-    entries = (config.config and config.config.env) or []
-    pairs = (entry.partition("=") for entry in entries if "\0" not in entry)
-    return {name: value for name, separator, value in pairs if name and separator}
