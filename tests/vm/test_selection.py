@@ -1,14 +1,21 @@
 """Checks the choice of monitor. Scripts stand in for the monitors, and a file for /dev/kvm."""
 
+import os
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from maxwell.errors import ConfigError, VmError
+from maxwell.vm.checkpoint import incompatibility, move_incompatibility
+from maxwell.vm.images.kernel import ensure_kernel
 from maxwell.vm.monitors import selection
 from maxwell.vm.monitors.selection import known_backends, select_backend
+from maxwell.vm.spec import Machine
+from maxwell.vm.templates import template_path
 from maxwell.vm.timeout import ActiveTimeout
 from support.program import HANG_S
+from vm.images.samples import kernel_tree
 
 VERSIONS = {
     "qemu-system-x86_64": "QEMU emulator version 7.2.22 (Debian)",
@@ -20,6 +27,7 @@ VERSIONS = {
 def host(tmp_path, monkeypatch):
     """Returns a function that installs monitors and sets the result of their KVM probes."""
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path / "cache"))
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path / "vm"))
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.delenv("MAXWELL_VM_MONITOR")
     monkeypatch.delenv("MAXWELL_FIRECRACKER", raising=False)
@@ -81,6 +89,68 @@ def test_unusable_choice_is_explained(host, monkeypatch, choice, options, error,
     monkeypatch.setenv("MAXWELL_VM_MONITOR", choice)
     with pytest.raises(error, match=message):
         select_backend()
+
+
+def test_fallback_names_its_reason(host, tmp_path):
+    host(*VERSIONS, kvm=False)
+    assert select_backend().description.endswith(f"(no {tmp_path}/kvm)")
+    assert select_backend(emulate=True).fallback_reason == ""
+    host(broken=["firecracker", "qemu"])
+    assert "QEMU 7.2.22 with KVM failed its test: timed out" in select_backend().description
+    (tmp_path / "qemu-system-x86_64").unlink()
+    with pytest.raises(VmError, match=r"Firecracker 1\.16\.1 with KVM failed its test: timed out"):
+        select_backend()
+
+
+def test_another_guest_kernel_repeats_the_probe(host, tmp_path, monkeypatch):
+    probed = host("qemu-system-x86_64", broken=["qemu"])
+    for name in ("first", "second"):
+        tree = kernel_tree(tmp_path / name, b"\x7fELF" + name.encode())
+        monkeypatch.setenv("MAXWELL_VM_KERNEL", str(tree))
+        ensure_kernel(print)
+        assert select_backend() == select_backend()
+    assert probed == ["qemu", "qemu"]
+
+
+def test_release_binaries_are_found_and_old_ones_skipped(host, tmp_path, monkeypatch):
+    def install(version):
+        path = tmp_path / f"firecracker-v{version}-x86_64"
+        path.write_text(f"#!/bin/sh\necho Firecracker v{version}\n")
+        path.chmod(0o755)
+
+    probed = host("qemu-system-x86_64")
+    install("1.7.0")
+    assert "QEMU 7.2.22 with KVM (Firecracker 1.7.0 is too old" in select_backend().description
+    assert probed == ["qemu"]
+    monkeypatch.setenv("MAXWELL_VM_MONITOR", "firecracker")
+    with pytest.raises(VmError, match="too old"):
+        select_backend()
+    install("1.16.1")
+    assert select_backend().description == "Firecracker 1.16.1 with KVM"
+
+
+def test_checkpoint_keeps_its_monitor_after_a_better_one_is_installed(host):
+    host("qemu-system-x86_64")
+    saved = select_backend()
+    host("firecracker")
+    assert selection.backend_for_checkpoint(saved, emulate=False) == saved != select_backend()
+
+
+def test_host_kernel_selects_templates_and_restricts_only_moves(host):
+    def template(backend):
+        paths = dict.fromkeys(("kernel", "initramfs", "boot_digest", "root", "image_digest"), "")
+        return template_path(Machine(backend=backend, memory_mib=256, vcpus=1, **paths))
+
+    host(*VERSIONS)
+    assert select_backend().host_kernel == os.uname().release
+    assert select_backend(emulate=True).host_kernel == ""
+    releases = ("6.8.0-1", "6.12.1", "6.12.9", "")
+    old, new, patched, unknown = (replace(select_backend(), host_kernel=x) for x in releases)
+    assert template(patched) != template(new) == template(replace(new, fallback_reason="any"))
+    assert incompatibility(new, old) == ""
+    assert "needs Linux 6.12.1" in move_incompatibility(new, old)
+    for source, target in ((old, new), (patched, new), (unknown, old)):
+        assert move_incompatibility(source, target) == ""
 
 
 def test_timeout_excludes_time_spent_frozen(monkeypatch):

@@ -9,7 +9,8 @@ from maxwell.errors import MaxwellError
 def check_monitor() -> Check:
     """Names the monitor that `--vm` would use."""
     from maxwell.vm.images.boot_files import require_agent
-    from maxwell.vm.monitors.selection import known_backends
+    from maxwell.vm.images.tools import install_hint
+    from maxwell.vm.monitors.selection import known_backends, kvm_problem
 
     try:
         backends = known_backends()
@@ -20,19 +21,21 @@ def check_monitor() -> Check:
     choices: list[str] = []
     for backend, failure in backends:
         if failure:
-            rejected.append(f"{backend.description} failed its test boot")
+            rejected.append(failure)
         elif failure is None:
             choices.append(f"{backend.description} if its test boot succeeds on first use")
         else:
             detail = "; ".join([", otherwise ".join([*choices, backend.description]), *rejected])
             is_ok = not backend.is_emulated
             hint = None if is_ok or choices else "for KVM, see `maxwell docs guides/vms`"
+            if hint and (problem := kvm_problem()):
+                hint = f"{problem}; {hint}"
             return Check(name="--vm", status="ok" if is_ok else "note", detail=detail, hint=hint)
     return Check(
         name="--vm",
         status="note",
         detail="; ".join([*choices, *rejected, "QEMU is not installed"]),
-        hint="run `sudo apt-get install qemu-system-x86`",
+        hint=install_hint(["qemu-system-x86"]),
     )
 
 
@@ -42,12 +45,14 @@ def check_images() -> Check:
     from maxwell.vm.images import tools
     from maxwell.vm.images.kernel import cached_kernel
     from maxwell.vm.images.names import DEFAULT_NAME
+    from maxwell.vm.images.process import OUTDATED_DEFAULT, is_outdated_default
     from maxwell.vm.images.store import list_images
     from maxwell.vm.storage import vm_directory
 
     name = "VM images"
     try:
         images, kernel = list_images(), cached_kernel()
+        is_outdated = any(map(is_outdated_default, images))
     except MaxwellError as error:
         return Check(name=name, status="note", detail=error.message, hint=error.hint)
     except OSError as error:
@@ -56,6 +61,8 @@ def check_images() -> Check:
     parts = [f"{len(images)} in {vm_directory()}, {size}" if images else "none"]
     if not any(DEFAULT_NAME in image.names for image in images):
         parts.append("the default image is built on first use")
+    if is_outdated:
+        parts.append(OUTDATED_DEFAULT)
     needs: dict[str, tuple[str, ...]] = {
         "`image build`": tools.BUILD_TOOLS,
         "`image import`": tools.IMPORT_TOOLS,
@@ -68,7 +75,9 @@ def check_images() -> Check:
         f"{user} needs {', '.join(packages)}" for user, packages in missing.items() if packages
     ]
     packages = sorted({package for packages in missing.values() for package in packages})
-    hint = f"run `sudo apt-get install {' '.join(packages)}`" if packages else None
+    installable = [package for package in packages if package != "apt"]
+    hints = [tools.install_hint(installable)] if installable else []
     if "apt" in packages:
-        hint = "this system has no apt; see `maxwell docs vm-images`"
-    return Check(name=name, status="note" if packages else "ok", detail="; ".join(parts), hint=hint)
+        hints.append("without apt, import an image and supply a kernel (`maxwell docs vm-images`)")
+    status = "note" if packages or is_outdated else "ok"
+    return Check(name=name, status=status, detail="; ".join(parts), hint="; ".join(hints) or None)

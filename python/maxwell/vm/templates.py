@@ -38,7 +38,8 @@ _NO_COMMAND: Final = GuestCommand(argv=(), environ={}, cwd="/", memory_max_bytes
 
 
 def template_path(machine: Machine) -> Path:
-    identity = msgspec.structs.replace(machine, kernel="", initramfs="", root="")
+    backend = msgspec.structs.replace(machine.backend, fallback_reason="")
+    identity = msgspec.structs.replace(machine, backend=backend, kernel="", initramfs="", root="")
     key = hashlib.sha256(encode_json([VERSION, _REVISION, identity])).hexdigest()[:16]
     return vm_directory() / "templates" / f"{machine.image_digest.partition(':')[2]}-{key}"
 

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from maxwell.cli.doctor_vm_checks import check_images, check_monitor
-from maxwell.vm.images import boot_files
+from maxwell.vm.images import boot_files, tools
 from maxwell.vm.monitors import selection
 from maxwell.vm.spec import Backend
 from vm.images.samples import stored_image
@@ -29,7 +29,7 @@ def agent(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ("failure", "status", "detail"),
     [
         ("", "ok", "QEMU 7.2.0 with KVM"),
-        ("timeout", "note", f"{SLOW}; QEMU 7.2.0 with KVM failed its test boot"),
+        ("KVM timed out", "note", f"{SLOW}; KVM timed out"),
         (
             None,
             "note",
@@ -61,6 +61,14 @@ def test_lists_missing_packages_and_creates_nothing(
     assert "skopeo umoci zstd`" in str(check_images().hint)
     assert check_monitor().status == check_images().status == "note"
     assert not store.exists()
+
+
+def test_hints_use_dnf_on_fedora(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (here / "dnf").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", str(here))
+    monkeypatch.setattr(tools, "_DEBIAN_MARKER", str(here / "missing"))
+    assert check_monitor().hint == "run `sudo dnf install qemu-system-x86`"
+    assert "skopeo zstd`, and put umoci from" in str(check_images().hint)
 
 
 def test_reports_stored_images(store: Path) -> None:

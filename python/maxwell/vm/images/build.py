@@ -116,7 +116,8 @@ def check_build(packages: Sequence[str], extra_tools: Sequence[str] = ()) -> Non
         raise VmError(
             "cannot build an image: this system has no apt",
             code="MX2101",
-            hint="import one instead: `maxwell image import python:3-slim --tag default`",
+            hint="import one instead: `maxwell image import python:3-slim --tag default`; "
+            "`maxwell docs vm-images` has the steps for Fedora",
         )
     # The kernel is downloaded next, so one error names all the packages to install.
     has_kernel = bool(os.environ.get(KERNEL_VARIABLE) or cached_kernel())

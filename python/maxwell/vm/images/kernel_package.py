@@ -47,7 +47,8 @@ def download_kernel(staging: Path, progress: Progress, suite: str | None = None)
             "cannot download the guest kernel: no package source has Debian's "
             f"{_METAPACKAGES[-1]}{apt.describe_update_errors()}",
             code="MX2104",
-            hint=f"set {SOURCES_VARIABLE} to a file that lists a Debian mirror, or {_HINT}",
+            hint=f"on Ubuntu, set {SOURCES_VARIABLE} to a file that lists a Debian mirror; "
+            f"otherwise {_HINT}",
         )
     progress(f"downloading the guest kernel ({max(packages, key=len)})")
     return apt.download(packages)

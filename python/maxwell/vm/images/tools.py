@@ -38,6 +38,7 @@ BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
 IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
+_DEBIAN_MARKER: Final = "/etc/debian_version"
 _WATCHDOG: Final = """
 { (read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 & } 3<&0
 "$@" </dev/null
@@ -75,6 +76,19 @@ def missing_packages(tools: Iterable[str]) -> list[str]:
     return sorted({PACKAGES[name] for name in tools if find_tool(name) is None})
 
 
+def install_hint(packages: Sequence[str]) -> str:
+    """Says how to install packages, given by their Debian names, on this system."""
+    if find_tool("dnf") is None or os.path.exists(_DEBIAN_MARKER):
+        if find_tool("apt-get") is None:
+            return f"install {', '.join(packages)}; see `maxwell docs vm-images`"
+        return f"run `sudo apt-get install {' '.join(packages)}`"
+    names = " ".join(name for name in packages if name != "umoci")
+    steps = [f"run `sudo dnf install {names}`"] if names else []
+    if "umoci" in packages:
+        steps.append("put umoci from https://github.com/opencontainers/umoci/releases on PATH")
+    return ", and ".join(steps)
+
+
 def require_tools(tools: Iterable[str], action: str) -> None:
     """Raises MX2101, naming all missing packages at once."""
     if missing := sorted(name for name in tools if find_tool(name) is None):
@@ -82,7 +96,7 @@ def require_tools(tools: Iterable[str], action: str) -> None:
             f"cannot {action}: {', '.join(missing)} {'is' if len(missing) == 1 else 'are'} "
             "not installed",
             code="MX2101",
-            hint=f"run `sudo apt-get install {' '.join(missing_packages(missing))}`",
+            hint=install_hint(missing_packages(missing)),
         )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import glob
 import hashlib
 import os
 import re
@@ -10,9 +12,14 @@ import subprocess
 import threading
 from typing import TYPE_CHECKING, Final, Literal
 
+import msgspec
+
 from maxwell.errors import ConfigError, VmError, choices_hint
 from maxwell.measurement_cache import load_measurement, store_measurement
-from maxwell.vm.images.tools import require_x86_64
+from maxwell.vm.images.kernel import cached_kernel
+from maxwell.vm.images.staging import disk_full_error, staging_directory, translate_os_errors
+from maxwell.vm.images.tools import install_hint, require_x86_64
+from maxwell.vm.monitors.firecracker import VERSION_MIN
 from maxwell.vm.monitors.qemu import EMULATED_CPU
 from maxwell.vm.spec import AGENT_PATH, Backend, Machine
 
@@ -30,6 +37,8 @@ PROBE_TIMEOUT_S: Final = 20
 PROBE_FAILURE_AGE_S_MAX: Final = 7 * 24 * 3_600
 _QEMU: Final = "qemu-system-x86_64"
 _KVM: Final = "/dev/kvm"
+_RELEASE_BINARY: Final = re.compile(r"firecracker-v(\d+\.\d+\.\d+)-x86_64")
+"""The name in Firecracker's release archives."""
 _PROBE_LOCK: Final = threading.Lock()
 
 _Monitor = Literal["qemu", "firecracker"]
@@ -42,19 +51,42 @@ def select_backend(*, emulate: bool = False, progress: Progress | None = None) -
         ConfigError: MX1001 if `MAXWELL_VM_MONITOR` is invalid.
         VmError: MX2101 if no monitor is usable.
     """
+    is_forced = emulate or os.environ.get(MONITOR_VARIABLE) == "emulation"
+    reasons = [problem] if not is_forced and (problem := kvm_problem()) else []
     for backend, needs_probe in _candidates(emulate=emulate):
-        if not (needs_probe and _probe_once(backend, progress)):
-            return backend
-    raise _missing_qemu()
+        failure = _version_problem(backend)
+        if failure and not needs_probe:
+            raise VmError(
+                failure, code="MX2101", hint=f"upgrade it, or unset {MONITOR_VARIABLE} to use QEMU"
+            )
+        failure = failure or (_probe_once(backend, progress) if needs_probe else "")
+        if not failure:
+            return msgspec.structs.replace(backend, fallback_reason="; ".join(reasons))
+        reasons.append(failure)
+    reasons.append(f"{_QEMU} is not installed")
+    raise VmError(
+        f"no usable virtual machine monitor: {'; '.join(reasons)}",
+        code="MX2101",
+        hint=install_hint(["qemu-system-x86"]),
+    )
+
+
+def backend_for_checkpoint(saved: Backend, *, emulate: bool) -> Backend:
+    """Returns the KVM monitor that wrote a checkpoint, even if new VMs now use another one."""
+    if not saved.is_emulated:
+        for backend, _ in _candidates(emulate=emulate):
+            if backend.monitor == saved.monitor and not backend.is_emulated:
+                return backend
+    return select_backend(emulate=emulate)
 
 
 def known_backends() -> list[tuple[Backend, str | None]]:
     """Returns the installed monitors in order of preference, without booting or downloading.
 
-    Each comes with the reason why it failed its probe: empty if it works, None if not yet probed.
+    Each comes with the reason why it is unusable: empty if it works, None if not yet probed.
     """
     return [
-        (backend, _cached_failure(backend) if needs_probe else "")
+        (backend, _version_problem(backend) or (_cached_failure(backend) if needs_probe else ""))
         for backend, needs_probe in _candidates(emulate=False)
     ]
 
@@ -65,8 +97,36 @@ def has_vm_programs() -> bool:
     return bool(has_monitor and shutil.which("bwrap")) and AGENT_PATH.is_file()
 
 
+def kvm_problem() -> str:
+    """Returns why this user cannot open the KVM device, or `""`."""
+    if os.access(_KVM, os.R_OK | os.W_OK):
+        return ""
+    return f"no access to {_KVM}: join the kvm group" if os.path.exists(_KVM) else f"no {_KVM}"
+
+
 def _find_firecracker() -> str | None:
-    return shutil.which(os.environ.get(FIRECRACKER_VARIABLE) or "firecracker")
+    """Looks for the configured program, then `firecracker`, then the newest release binary."""
+    configured = os.environ.get(FIRECRACKER_VARIABLE)
+    if (found := shutil.which(configured or "firecracker")) or configured:
+        return found
+    releases = {
+        path: _version_numbers(match[1])
+        for directory in os.get_exec_path()
+        for name in glob.glob("firecracker-v*", root_dir=directory)
+        if (match := _RELEASE_BINARY.fullmatch(name)) and (path := shutil.which(name))
+    }
+    return max(releases, key=releases.__getitem__, default=None)
+
+
+def _version_numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, version.split(".")))
+
+
+def _version_problem(backend: Backend) -> str:
+    if backend.monitor != "firecracker" or _version_numbers(backend.version) >= VERSION_MIN:
+        return ""
+    minimum = ".".join(map(str, VERSION_MIN))
+    return f"Firecracker {backend.version} is too old: {minimum} or later is required"
 
 
 def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
@@ -80,7 +140,7 @@ def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
         )
     require_x86_64()
     choice = "emulation" if emulate else choice
-    has_kvm = choice != "emulation" and os.access(_KVM, os.R_OK | os.W_OK)
+    has_kvm = choice != "emulation" and not kvm_problem()
     if choice in {"firecracker", "kvm"} and not has_kvm:
         raise VmError(
             f"{MONITOR_VARIABLE} is {choice}, but {_KVM} is missing or not accessible",
@@ -104,14 +164,6 @@ def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
             yield _describe("qemu", qemu, "tcg"), False
 
 
-def _missing_qemu() -> VmError:
-    return VmError(
-        f"no usable virtual machine monitor: {_QEMU} is not installed",
-        code="MX2101",
-        hint="install the qemu-system-x86 package, for example with `apt install qemu-system-x86`",
-    )
-
-
 def _describe(monitor: _Monitor, executable: str, accelerator: Accelerator) -> Backend:
     with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:
         lines = iter(file.readline, "\n")
@@ -127,6 +179,7 @@ def _describe(monitor: _Monitor, executable: str, accelerator: Accelerator) -> B
         cpu=EMULATED_CPU if accelerator == "tcg" else model,
         # Linux derives BogoMIPS from the counter. Rounding hides the noise of its calibration.
         tsc_khz=round(float(cpu["bogomips"]) * 5) * 100,
+        host_kernel="" if accelerator == "tcg" else os.uname().release,
     )
 
 
@@ -155,7 +208,8 @@ def _version(executable: str) -> str:
 
 
 def _probe_key(backend: Backend) -> str:
-    return f"{backend.executable} {backend.version} {os.uname().release}"
+    guest = cached_kernel()
+    return f"{backend.executable} {backend.version} {backend.host_kernel} {guest and guest.name}"
 
 
 def _cached_failure(backend: Backend) -> str | None:
@@ -174,16 +228,18 @@ def _probe_once(backend: Backend, progress: Progress | None) -> str:
                 progress(
                     f"checking whether {backend.description} works (up to {PROBE_TIMEOUT_S} s)"
                 )
-            failure = _probe(backend, progress)
+            if failure := _probe(backend, progress):
+                failure = f"{backend.description} failed its test: {failure}"
             store_measurement("kvm", _probe_key(backend), failure)
     return failure
 
 
 def _probe(backend: Backend, progress: Progress | None) -> str:
-    """Boots a VM without an image; returns why that failed, or `""`."""
+    """Boots, saves and restores a VM without an image; returns why that failed, or `""`."""
     from maxwell.executor.confine.probe import checked_bubblewrap
     from maxwell.vm.channel import AgentChannel
     from maxwell.vm.images.boot_files import boot_files
+    from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
     from maxwell.vm.monitors.factory import create_monitor
     from maxwell.vm.timeout import ActiveTimeout
 
@@ -198,13 +254,27 @@ def _probe(backend: Backend, progress: Progress | None) -> str:
         memory_mib=256,
         vcpus=1,
     )
-    with create_monitor(machine, checked_bubblewrap(), "maxwell_probe=1") as monitor:
-        timeout = ActiveTimeout(PROBE_TIMEOUT_S, "boot")
-        try:
-            monitor.start(None, timeout)
-            channel = AgentChannel(monitor)
-            channel.wake(timeout)
-            channel.wait_until_awake(timeout)
-        except VmError as error:
-            return error.message
+    sandbox = checked_bubblewrap()
+    with translate_os_errors("test KVM"), staging_directory() as snapshot:
+        for step, source in (("boot", None), ("resume from a snapshot", snapshot)):
+            timeout = ActiveTimeout(PROBE_TIMEOUT_S, step)
+            try:
+                with create_monitor(machine, sandbox, "maxwell_probe=1") as monitor:
+                    monitor.start(source, timeout)
+                    channel = AgentChannel(monitor)
+                    channel.wake(timeout)
+                    channel.wait_until_awake(timeout)
+                    if source is None:
+                        # A slow disk is no reason to choose emulation.
+                        timeout = ActiveTimeout(BOOT_TIMEOUT_S, "write a snapshot")
+                        channel.quiesce()
+                        channel.wait_until_awake(timeout, is_awake=False)
+                        monitor.save(snapshot, timeout)
+            except VmError as error:
+                return error.message
+            except OSError as error:
+                # Neither is a full one, which Firecracker reports only as text.
+                if error.errno == errno.EDQUOT or os.strerror(errno.ENOSPC) in str(error):
+                    raise disk_full_error("test KVM") from error
+                return error.strerror or str(error)
     return ""
