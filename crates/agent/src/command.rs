@@ -40,7 +40,7 @@ pub(crate) struct Command {
     arguments: Vec<OsString>,
     variables: Vec<(OsString, OsString)>,
     directory: OsString,
-    user: User,
+    pub(crate) user: User,
     /// The standard streams, until the command starts.
     stdio: Option<[OwnedFd; 3]>,
     pid: Option<i32>,

@@ -64,6 +64,7 @@ def check_images() -> Check:
     if is_outdated:
         parts.append(OUTDATED_DEFAULT)
     needs: dict[str, tuple[str, ...]] = {
+        "a VM's disk": tools.DISK_TOOLS,
         "`image build`": tools.BUILD_TOOLS,
         "`image import`": tools.IMPORT_TOOLS,
     }

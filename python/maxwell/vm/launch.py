@@ -22,7 +22,7 @@ from maxwell.vm.images.boot_files import boot_files
 from maxwell.vm.images.process import process_variables, resolve_process
 from maxwell.vm.images.store import resolve_image
 from maxwell.vm.images.usage import pin_image
-from maxwell.vm.monitors.selection import select_backend
+from maxwell.vm.monitors.selection import backend_for_checkpoint, select_backend
 from maxwell.vm.spec import GUEST_RUNTIME, GuestCommand, Launch, Machine, RunnerSpec, Services
 from maxwell.vm.templates import ensure_template
 
@@ -107,7 +107,7 @@ def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
         VmError: MX2105 if it is corrupt, MX2106 if it is incompatible, MX2102 without its image.
     """
     saved = verify_snapshot(checkpoint).machine
-    backend = select_backend(emulate=spec.emulate)
+    backend = backend_for_checkpoint(saved.backend, emulate=spec.emulate)
     if reason := incompatibility(saved.backend, backend):
         raise VmError(
             f"the VM cannot resume on this machine: {reason}",

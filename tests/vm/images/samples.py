@@ -8,6 +8,7 @@ import io
 import json
 import lzma
 import os
+import re
 import struct
 import subprocess
 import tarfile
@@ -133,6 +134,13 @@ def docker_archive(
     blobs["manifest.json"] = json.dumps(manifest).encode()
     path.write_bytes(tar((name, 0o644, blob) for name, blob in blobs.items()))
     return path
+
+
+def shell_layer() -> list[Member]:
+    """Returns the host's shell as `/opt/bin/shell`, with its libraries."""
+    libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", "/bin/sh"], text=True))
+    files = {"/opt/bin/shell": "/bin/sh", **{path: path for path in libraries}}
+    return [(name[1:], 0o755, Path(path).read_bytes()) for name, path in files.items()]
 
 
 def extract(image: Path | str, destination: Path) -> Path:

@@ -199,6 +199,8 @@ def test_default_image_contents(tmp_path: Path) -> None:
         set -ex
         test "$(id -un)" = root
         test -s /etc/ssl/certs/ca-certificates.crt
+        git init /tmp/repository; pip config get global.break-system-packages
+        python -c 'import ensurepip, venv; assert ensurepip.version()'
         curl --version; awk 'BEGIN {}'; ps; getent hosts localhost
         test -z "$(dpkg --audit)"
         python -vc 'import asyncio, json, sqlite3, ssl, urllib.request' 2>/tmp/imports

@@ -178,7 +178,8 @@ def command(
     """Run a Linux command, a WebAssembly module or a fleet file.
 
     To run a command, put it after `--`. Maxwell meters the command and its child processes, and
-    stops them at a limit. SCRIPT.py runs as a sandboxed command (see --confine).
+    stops them at a limit. SCRIPT.py runs as a sandboxed command (see --confine). With --image and
+    no command, the image's entry point runs.
 
     A module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit code are
     passed through, and a usage summary is printed to standard error.

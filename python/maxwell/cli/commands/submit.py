@@ -168,6 +168,7 @@ def _command_submission(
     words: list[str], terms: Terms, env_files: tuple[str, ...], address: Address
 ) -> Submission:
     from maxwell.client.submission import submission, with_caller_environment
+    from maxwell.config.schema import ENTRY_POINT
 
     terms["confine"] = is_enabled(terms, "confine")
     directory = os.fspath(terms.get("cwd") or "") or None
@@ -183,6 +184,8 @@ def _command_submission(
     # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
     if address.socket or not terms["confine"]:
         terms = with_caller_environment(terms, address)
+    if terms.get("image") and (*words, *terms.get("args", ())) == ENTRY_POINT:
+        words = []  # The node names the job after its image.
     return submission(words, terms, is_away=address.is_remote)
 
 

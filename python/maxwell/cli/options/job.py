@@ -10,6 +10,7 @@ import click
 
 from maxwell.cli.options.env_vars import parse_variables
 from maxwell.cli.options.help_layout import Option
+from maxwell.cli.options.workload_argument import TargetArgument
 from maxwell.config.job_options import FLAG_NAMES, OPTIONS_BY_KEY, PROCESS_KEYS, options_of
 from maxwell.config.job_rules import conflicts, process_table
 from maxwell.errors import ConfigError
@@ -51,7 +52,8 @@ _TYPES: Final[dict[str, object]] = {
 def target_arguments(function: _Function) -> _Function:
     """Adds the arguments of `run` and `submit`."""
     function = click.argument("args", nargs=-1, metavar="[-- ARGS]...")(function)
-    return click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")(function)
+    metavar = "FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"
+    return click.argument("target", cls=TargetArgument, metavar=metavar)(function)
 
 
 def job_flags(subcommand: str) -> Callable[[_Function], _Function]:

@@ -51,6 +51,19 @@ class TargetCommand(Command):
             raise _missing_dashes_error(ctx, args[first:]) from error
 
 
+class TargetArgument(click.Argument):
+    """The required target. With `--image`, it defaults to the image's entry point."""
+
+    def process_value(self, ctx: click.Context, value: object) -> object:
+        # Click processes the given options before the arguments.
+        if self.value_is_missing(value) and isinstance(ctx.params.get("image"), str):
+            from maxwell.config.schema import ENTRY_POINT
+
+            (value,) = ENTRY_POINT
+            ctx.meta[_DASHES] = 1
+        return super().process_value(ctx, value)
+
+
 def _is_submit_option(context: click.Context, option: str) -> bool:
     program = context.find_root().command
     submit = program.get_command(context, "submit") if isinstance(program, click.Group) else None

@@ -7,6 +7,7 @@ import re
 import shlex
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.config.schema import ENTRY_POINT
 from maxwell.errors import ConfigError
 from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.image_file import ImageConfig
@@ -33,19 +34,20 @@ _NEWER_TOOLS: Final = re.compile(r"\b(pip3?|git|venv)\b")
 class ImageProcess(NamedTuple):
     """The process to start in an image."""
 
-    argv: tuple[str, ...] = ()
-    account: Account = Account()
-    directory: str = ""
+    argv: tuple[str, ...]
+    account: Account
+    directory: str
     """Empty selects the job's working directory."""
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[str, ...]
 
 
 def resolve_process(image: Image, command: Sequence[str], user: str) -> ImageProcess:
-    """Returns the image's own process if `command` is empty. Otherwise `user` defaults to root.
+    """Returns the image's own process for `ENTRY_POINT`. Otherwise `user` defaults to root.
 
     Raises:
         ConfigError: MX1001 if there is nothing to run, or the user is unknown.
     """
+    command = () if tuple(command) == ENTRY_POINT else command
     config = image.config or ImageConfig()
     texts = _warnings(image, command, user)
     warnings = tuple(printable(text.encode(errors="replace"), 1_000) for text in texts)

@@ -26,6 +26,7 @@ PACKAGES: Final = {
     "bwrap": "bubblewrap",
     "dpkg-deb": "dpkg",
     "mcopy": "mtools",
+    "mke2fs": "e2fsprogs",
     "mkfs.erofs": "erofs-utils",
     "mkfs.vfat": "dosfstools",
     "mmdebstrap": "mmdebstrap",
@@ -36,6 +37,7 @@ PACKAGES: Final = {
 """The Debian package of each program."""
 BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
 IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
+DISK_TOOLS: Final = ("mke2fs", "mkfs.erofs")
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
 _DEBIAN_MARKER: Final = "/etc/debian_version"
