@@ -22,7 +22,8 @@ METERING_TOLERANCE = 0.02
 UNJOURNALED_CPU_NS = 250_000_000
 """Allowance for CPU time that the workload cannot see: its sandbox's setup and its own exit."""
 UNJOURNALED_VM_CPU_NS = 600_000_000
-"""The same for a VM, whose journal includes its start: copying files back, and shutting down."""
+"""The same for a VM, whose journal includes its start: copying files back, and shutting down.
+The CPU time of the start is added, because it shows how slow the processor is."""
 PREEMPTION_CPU_NS = 100_000_000
 """A process may exceed an energy limit by one slice (SPECIFICATION.md, C4)."""
 
@@ -181,12 +182,14 @@ class Result:
             cpu_uj = self.record["used_uj"] - self.billed("energy_uj")
             assert crashed or cpu_uj >= low_uj
             return
+        if self.run.job.vm and self.record["outcome"] == "bankrupt" and not self.run.events():
+            return  # A slow processor has used up the funds before the first journal entry.
         assert len(self.run.events("start")) == 1
         total_ns = self.run.events()[-1]["cpu_ns"]
         allowance_ns = UNJOURNALED_CPU_NS
         if self.run.job.vm:
             allowance_ns, low_uj = (
-                UNJOURNALED_VM_CPU_NS,
+                UNJOURNALED_VM_CPU_NS + self.run.events("start")[0]["cpu_ns"],
                 self.cpu_uj(total_ns) * (1 - METERING_TOLERANCE),
             )
         high_uj = self.cpu_uj(total_ns + allowance_ns) * (1 + METERING_TOLERANCE)

@@ -19,6 +19,8 @@ pytestmark = pytest.mark.usefixtures("vm_environment")
 
 TICK = ["sh", "-c", "i=0; while :; do echo $((i += 1)); sleep 0.2; done"]
 COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
+PAUSES_SOON = {"funds": "100 J", "pause_reserve": "85 J", "on_broke": "pause"}
+"""The reserve can pay for a start and a snapshot on a slow processor."""
 AGENT = """
 import json, os, socket, time
 host, _, path = os.environ["OPENAI_BASE_URL"].removeprefix("http://").partition("/")
@@ -104,7 +106,7 @@ def test_vm_continues_after_a_restart_with_one_log_and_one_bill(state: Path) -> 
 def test_paused_and_outbid_vms_survive_two_restarts(state: Path) -> None:
     with DaemonProcess(state) as node:
         submit = node.client.submit
-        paused = submit(["sh", "-c", COUNT], name="paused", vm=True, funds="20 J", on_broke="pause")
+        paused = submit(["sh", "-c", COUNT], name="paused", vm=True, **PAUSES_SOON)
         await_true("the VM is on disk", lambda: paused.info().vm_state == "suspended")
         assert "on disk" in paused.why()
         outbid = submit(TICK, name="outbid", vm=True, funds="200 J")
@@ -131,8 +133,8 @@ def test_paused_and_outbid_vms_survive_two_restarts(state: Path) -> None:
 @pytest.mark.slow
 def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None:
     with DaemonProcess(state) as node:
-        node.client.open_account("lab", funds="15 J")
-        keys = {"account": "lab", "funds": "12 J", "top_up": True, "on_broke": "pause"}
+        node.client.open_account("lab", funds="100 J")
+        keys = {"account": "lab", "top_up": True, **PAUSES_SOON}
         job = node.client.submit(["sh", "-c", COUNT], name="job", vm=True, **keys)
         await_true("the VM is on disk", lambda: job.info().vm_state == "suspended")
         node.client.fund_account("lab", "100 J")
@@ -212,7 +214,7 @@ def test_sigkill_of_a_standalone_run_leaves_no_vm(state: Path) -> None:
 def test_crash_leaves_no_vm_and_no_checkpoint(state: Path) -> None:
     with DaemonProcess(state) as node:
         submit = node.client.submit
-        paused = submit(["sh", "-c", COUNT], name="paused", vm=True, funds="20 J", on_broke="pause")
+        paused = submit(["sh", "-c", COUNT], name="paused", vm=True, **PAUSES_SOON)
         await_true("the VM is on disk", lambda: paused.info().vm_state == "suspended")
         await_progress(submit(TICK, name="job", restart="lost", vm=True, funds="200 J"))
         tree = descendants(node.pid)

@@ -9,22 +9,29 @@ import pytest
 from msgspec.structs import replace
 
 from engine.driver_harness import Harness
+from maxwell.engine.core import spending_limits
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm import driver as vm_driver
+from maxwell.engine.drivers.vm.state_machine import VmMonitor
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
 from support.exit_causes import KILLED
 from support.fleets import run
+from support.program import HANG_S
 
 pytestmark = [pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
 
 J = 1_000_000
 COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
 SAVE = "trap 'echo saved > result; exit' TERM; "
+PAUSES_SOON = {"funds_uj": 1_000 * J, "pause_reserve_uj": 980 * J, "on_broke": "pause"}
+"""The reserve can pay for a start and a snapshot on a processor of any speed."""
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory, vm_environment):
     with ExitStack() as stack:
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        patch.setattr(VmMonitor, "grace_ns", int(HANG_S * 10**9))
         harness = Harness(stack, tmp_path_factory.mktemp("vm"), "vm")
         yield harness
         harness.engine.stop(KILLED)
@@ -36,7 +43,7 @@ def start(node, script, folder, **settings):
 
 
 def start_suspended(node, folder, **settings):
-    entry = start(node, SAVE + COUNT, folder, funds_uj=20 * J, on_broke="pause", **settings)
+    entry = start(node, SAVE + COUNT, folder, **PAUSES_SOON | settings)
     node.run_until(lambda: entry.exit_status or entry.vm.state == "suspended")
     assert entry.exit_status is None, entry.exit_status
     return entry
@@ -64,8 +71,11 @@ def hold(node, entry):
 
 
 @pytest.mark.extended
-def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path):
-    record = node.wait(start(node, SAVE + COUNT, tmp_path, funds_uj=10 * J))
+def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path, monkeypatch):
+    entry = start(node, SAVE + COUNT, tmp_path)
+    node.run_until(lambda: numbers(node, entry))
+    monkeypatch.setattr(spending_limits, "SHUTDOWN_DIVISOR", 1)  # Only the reserve is left.
+    record = node.wait(entry)
     assert record.outcome == "bankrupt"
     assert "reserved for shutdown" in record.reason
     assert (tmp_path / "result").read_text() == "saved\n"
@@ -83,23 +93,23 @@ def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     fund(node, entry, J // 10)
     run_for(node, PAUSE_DELAY_NS)
     assert (entry.vm.state, entry.vm.checkpoint) == ("suspended", checkpoint)
-    fund(node, entry, 100 * J)
+    fund(node, entry, 1_000 * J)
     node.run_until(lambda: len(numbers(node, entry)) > count + 5)
     assert not checkpoint.exists()
     node.driver.stop(entry, KILLED)
-    node.wait(entry, added_credits=100 * J + J // 10)
+    node.wait(entry, added_credits=1_000 * J + J // 10)
     assert numbers(node, entry) == list(range(1, len(numbers(node, entry)) + 1))
 
 
 @pytest.mark.extended
 def test_pause_reserve_covers_the_file_sync_before_the_snapshot(node, tmp_path):
-    entry = start(node, COUNT, tmp_path, funds_uj=40 * J, on_broke="pause")
+    entry = start(node, COUNT, tmp_path, funds_uj=1_000 * J, on_broke="pause")
     node.run_until(lambda: len(numbers(node, entry)) > 5)
     reserve_credits = entry.pause_reserve_credits
     node.driver.stop(entry, KILLED)
     node.wait(entry)
     # A tenth of the funds is for rent. Suspending this VM has taken 0.93 s of a 5 W core.
-    assert reserve_credits >= 4 * J + 5 * J * 93 // 100
+    assert reserve_credits >= 100 * J + 5 * J * 93 // 100
 
 
 @pytest.mark.slow
@@ -124,7 +134,7 @@ def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
 def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path, monkeypatch):
     monkeypatch.setattr(node.driver, "_checkpoints", lambda: tmp_path / "file/checkpoints")
     (tmp_path / "file").touch()
-    entry = start(node, COUNT, tmp_path, funds_uj=20 * J, on_broke="pause")
+    entry = start(node, COUNT, tmp_path, **PAUSES_SOON)
     node.run_until(lambda: entry.warnings and entry.view().paused)
     assert "paused in memory" in entry.warnings[0]
     assert (entry.vm.state, entry.vm.checkpoint) == ("running", None)
@@ -211,7 +221,7 @@ def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
     script = f"grep -c ^processor /proc/cpuinfo; {COUNT}"
     with ExitStack() as stack:
         node = Harness(stack, tmp_path, "vm", cells=2)
-        entry = start(node, script, tmp_path, cores=2, funds_uj=30 * J, on_broke="pause")
+        entry = start(node, script, tmp_path, cores=2, **PAUSES_SOON)
         node.run_until(lambda: entry.exit_status or entry.vm.state == "suspended")
         assert entry.exit_status is None
         count = len(numbers(node, entry))
@@ -229,7 +239,7 @@ def test_vm_starts_after_its_template_is_removed(node, tmp_path, vm_environment,
     )
     folder.mkdir()
     monkeypatch.setenv("MAXWELL_VM_DIR", str(store))
-    spec = node.spec("hello", folder=folder, funds_uj=10 * J, bid_ppm=None)
+    spec = node.spec("hello", folder=folder, bid_ppm=None)
     admitted = node.driver.prepare([spec], node.base)[spec.name]
     shutil.rmtree(store / "templates")
     entry = node.engine.add(spec, admitted)
