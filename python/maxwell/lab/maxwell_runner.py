@@ -92,8 +92,8 @@ def build_fleet(
 ) -> FleetConfig:
     """Builds the fleet configuration, with one equally funded account per guest."""
     processes = [_process(side, plan, guest, directory) for guest in plan.guests()]
-    # A result pays about twice its energy, so total rewards are about twice the target.
-    escrow_uj = 4 * plan.target_uj + 1_000 * pays_credits
+    # Rewards total about twice the target, but more if the host was slower during calibration.
+    escrow_uj = 100 * plan.target_uj + 1_000 * pays_credits
     tables: dict[str, object] = {
         "node": {
             "cells": plan.cores,
