@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 
@@ -15,7 +15,7 @@ from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.cluster.node_api_models import ClusterNode, drain, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from support.program import HANG_S, await_true
+from support.program import HANG_S, await_true, children_of
 
 URGENT = 0.51
 """Just above the default urgency, so that a job starts even if every core is busy."""
@@ -75,7 +75,8 @@ class Member:
     def signal_all(self, number: int) -> None:
         """Sends a signal to the node and all of its descendants."""
         for pid in reversed(tree(self.process.pid)):
-            os.kill(pid, number)
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
 
     def kill(self) -> None:
         self.client.close()
@@ -114,8 +115,7 @@ def tree(pid: int) -> list[int]:
     """Returns the PIDs of a process and its descendants."""
     found = [pid]
     for parent in found:
-        for task in Path(f"/proc/{parent}/task").iterdir():
-            found += [int(child) for child in (task / "children").read_text().split()]
+        found += children_of(parent)
     return found
 
 

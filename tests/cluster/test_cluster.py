@@ -74,6 +74,7 @@ def test_home_node_pays_exactly_once(members: Members) -> None:
     """The home node pays exactly once for jobs that run on other nodes."""
     a = members[0].client
     a.ask(drain("a", on=True))  # Force remote placement.
+    await_true("earlier bills are paid", lambda: a.supply().granted_credits == 0)
     before = a.supply()
     jobs = [a.submit("samples:leech.wasm", funds="0.1 J") for _ in range(6)]
     statuses = [job.wait() for job in jobs]
@@ -131,9 +132,11 @@ def test_generated_names_are_unique_across_nodes(members: Members) -> None:
 def test_job_can_be_funded_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     a.ask(drain("a", on=True))  # Force remote placement.
+    await_true("earlier bills are paid", lambda: a.supply().granted_credits == 0)
     before = a.supply()
     # A bid below cost keeps the job from spending its funds before the test has added more.
     job = a.submit("samples:spin.wasm", funds="2 J", bid=0.5)
+    await_true("the job has started", lambda: job.info().pid)
     placement = job.info().node
     a.ask(drain("a", on=False))
     assert placement in ("b", "c")
@@ -159,6 +162,7 @@ def test_carried_directory_survives_migration(members: Members, tmp_path: Path) 
     (tmp_path / "kept.txt").write_text("as it was")
     script = "while ! test -e over && sleep 0.05; do echo $$ >> count; echo; done"
     job = a.client.submit(["sh", "-c", script], cwd=tmp_path, carry=True, restart="lost")
+    await_true("the job has started", lambda: job.info().pid)
     first = job.info().node
     assert isinstance(first, str)
     await_true("the process writes output", lambda: list(job.logs(follow=False)))
@@ -206,6 +210,7 @@ def test_paying_account_is_validated_and_reported(members: Members) -> None:
     a.open_account("team", funds="10 J")
     a.ask(drain("a", on=True))
     job = a.submit("samples:sleeper.wasm", args=["1000"], account="team", funds="1 J")
+    await_true("the job has started", lambda: job.info().pid)
     a.ask(drain("a", on=False))
     assert job.info().node != "a"
     for client in (a, b):

@@ -20,6 +20,7 @@ def test_drained_job_reports_missing_funds_and_moves_once_funded(tmp_path):
             job = a.client.submit(
                 ["sleep", "600"], name="job", funds="100 J", restart="lost", carry=True, cwd=work
             )
+            await_true("the job has started", lambda: job.info().pid)
         assert job.info().node == "a"
         assert "reserve" not in job.why()
         assert cli("node", "drain", "a", "--node", str(a.state), cwd=tmp_path).code == 0

@@ -15,7 +15,7 @@ import nats
 import pytest
 
 import maxwell
-from cluster.nodes import cluster, set_draining, tree
+from cluster.nodes import cluster, set_draining
 from maxwell.api.models import NewGrant
 from maxwell.api.state_dir import DATABASE_FILE, read_connection_info
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
@@ -184,9 +184,8 @@ def test_destroyed_home_loses_only_its_pinned_jobs(tmp_path):
         replica = b"".join(value for _, value in stored(server.url).values())
         assert b"sweep" in replica
         assert not any(secret.encode() in replica for secret in ("hunter2", token))
-        for pid in tree(a.process.pid):
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        a.signal_all(signal.SIGSTOP)  # No process may react to the death of another.
+        a.signal_all(signal.SIGKILL)
         a.kill()
         await_holder(b)
         shutil.rmtree(a.state)

@@ -202,6 +202,7 @@ def test_limit_and_spending_survive_a_takeover(private_mode):
     open_team(home, "--spend-max", "0.055USD/day")
     home.run(cents(3)).verify("finished")
     mode.home.stop()
+    await_true("it has left", lambda: "left" in mode.worker.request("node", "ls").split())
     mode.worker.request("node", "rm", "home")
     await_true("the worker has the account", lambda: "team" in mode.worker.request("account", "ls"))
     worker.run(cents(8)).verify("bankrupt", "spend_max")

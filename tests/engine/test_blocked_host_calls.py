@@ -48,11 +48,12 @@ def test_blocked_host_call_is_not_billed_as_cpu_time(tmp_path: Path) -> None:
     (tmp_path / "d").mkdir()
     (tmp_path / "d/file").write_bytes(bytes(MIB))
     others = children()
-    stopped = False
+    epochs = 0
 
-    def toggle_cells(view: NodeView) -> None:
-        nonlocal stopped
-        stopped = not stopped and view.elapsed_ns < 1_800_000_000
+    def toggle_cells(_: NodeView) -> None:
+        nonlocal epochs
+        epochs += 1
+        stopped = epochs < 18 and epochs % 2
         for pid in children() - others:
             os.kill(pid, signal.SIGSTOP if stopped else signal.SIGCONT)
 
@@ -60,7 +61,7 @@ def test_blocked_host_call_is_not_billed_as_cpu_time(tmp_path: Path) -> None:
     alone = run(
         [{**reader, "dirs": [f"{tmp_path}/d:/d"]}],
         budget="100 J",
-        duration="2 s",
+        until=lambda view: epochs >= 20 and view.energy.processes > 0,
         deterministic=False,
         on_view=toggle_cells,
     )
