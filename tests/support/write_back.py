@@ -16,6 +16,7 @@ from maxwell.api.models import Submission
 from maxwell.client.work_directory import pack_directory, write_results
 from maxwell.cluster.core.state_schema import VmJob
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
+from maxwell.config.exclusions import directory_patterns
 from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
@@ -121,20 +122,21 @@ class Carry(ArchiveRow):
         (self.root / "state").mkdir()
         self._uploads = UploadStore(self.root / "state/uploads")
         self._directories = JobDirectories(self.root / "state/jobs", self._uploads)
+        self._patterns = directory_patterns(self.home)
         self._sent = self._pack().digest
         self.work = self._directories.unpack(self._sent, "job.1")
 
     def _pack(self):
-        return self._directories.pack(self.home)
+        return self._directories.pack(self.home, self._patterns)
 
     def collect(self) -> None:
-        self._saved = self._directories.save("job.1", self._sent)
+        self._saved = self._directories.save("job.1", self._sent, self._patterns)
         self.archive = self._uploads.link_as(self._saved.digest, "results.tar")
 
     def deliver(self) -> str:
         digest, warnings, _ = self._saved
         warnings += self._directories.write_back(
-            digest, self._sent, self.home, JOB, self._vm
+            digest, self._sent, self.home, JOB, self._vm, patterns=self._patterns
         ).warnings
         return "\n".join(warnings)
 
@@ -143,7 +145,7 @@ class ClusterVm(Carry):
     name, applies_deletions = "cluster-vm", True
 
     def _pack(self):
-        packed, excluded = self._directories.pack_for_vm(self.home, ())
+        packed, excluded = self._directories.pack_for_vm(self.home, (), self._patterns)
         self._vm = VmJob(excluded=excluded)
         return packed
 

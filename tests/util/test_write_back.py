@@ -306,12 +306,12 @@ def test_hard_links(start):
     assert (row.root / "link").read_text() == ("job" if row.name == "module" else "old")
 
 
-@pytest.mark.parametrize("path", [".git/config", "d/.git/config", "d/.GIT/config"])
-def test_git_directories_are_protected_from_vms(start, path):
+@pytest.mark.parametrize("path", [".git/config", "d/.GIT/config"])
+def test_git_configuration_is_protected(start, path):
     row = start("mkdir .git; echo > .git/config")
     before = read_tree(row.home)
     report = run(row, f"mkdir -p {os.path.dirname(path)}; put {path} job")
-    if row.name in {"module", "carry"}:
+    if row.name == "module":
         assert ((row.home / path).read_text(), report) == ("job", "")
     else:
         assert read_tree(row.home) == before

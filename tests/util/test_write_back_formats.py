@@ -65,7 +65,9 @@ def test_checkpoint(home):
     write_tree(home, {"both": "user"})
     transfer.feed(change_set(file("both", "job"), file("new", "job"), deleted("removed")))
     decode = msgspec.msgpack.Decoder(list[ReleasedBaseline]).decode
-    assert decode(transfer.state()) == decode(CHECKPOINT)
+    (expected,) = decode(CHECKPOINT)
+    expected.protected.remove(b".git")  # It does not exist, and that release also checks the name.
+    assert decode(transfer.state()) == [expected]
 
     resumed = FileTransfer(plan_shares(home, (), {}), 1_000, CHECKPOINT)
     later = dict.fromkeys(["both", "new", "edited", "removed"], "later")

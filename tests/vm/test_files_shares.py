@@ -94,9 +94,10 @@ def test_home_directory_is_rejected(tmp_path):
 def test_oversized_directory_is_rejected_without_reading_it(tmp_path):
     (tmp_path / "huge").touch()
     os.truncate(tmp_path / "huge", share_tree.BYTES_MAX + 1)
-    with pytest.raises(VmError, match="limit of 1 GiB was reached at 'huge'") as caught:
+    with pytest.raises(VmError, match="limit of 16 GiB was reached") as caught:
         plan_shares(tmp_path, (), {})
     assert caught.value.code == "MX2107"
+    assert "--exclude /huge" in caught.value.hint
 
 
 def test_entry_limit_also_applies_to_files_added_after_planning(tmp_path, monkeypatch):

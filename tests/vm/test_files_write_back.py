@@ -109,9 +109,9 @@ def test_protected_paths_are_not_written(work):
     transfer = start(work, kept=("out/run",))
     paths = (".git/config", "d/.git", "d/.GIT", "env/x", "ENV", ".env", "out", "out/run")
     records = [record for path in paths for record in (file(path, "new"), deleted(path))]
-    transfer.feed(change_set(*records, directory("d/.git"), symlink("out", "d")))
+    transfer.feed(change_set(*records, directory("d/.Git"), symlink("out", "d")))
     assert read_tree(work) == before
-    (warning,) = transfer.take_warnings()
+    warning = " ".join(transfer.take_warnings())
     assert all(repr(path) in warning for path in paths)
 
 

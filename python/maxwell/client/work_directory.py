@@ -16,24 +16,27 @@ from msgspec.structs import replace
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
 from maxwell.client.upload_selection import UploadFile, digest_and_size
+from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import file_name
 from maxwell.util.archive.directory_tarball import (
     is_larger_than,
     write_archive,
 )
+from maxwell.util.archive.ignore_rules import IgnoreRules
+from maxwell.util.archive.largest_entry import exclusion_hint
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import DELETED, ORIGIN, Manifest, extract_changes
+from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import NOT_COPIED
-from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.util.archive.directory_walk import TreeEntry
 
 _HINT: Final = "run the command from a project directory, or an empty one"
-_PROTECTED_NAMES: Final = frozenset({b".git", b".venv"})
+_PROTECTED_NAMES: Final = frozenset({b".venv"})
 """Where other tools would run what the job wrote."""
 
 
@@ -56,24 +59,32 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
         raise ConfigError(
             f"cannot upload {directory}: it contains your home directory", code="MX1060", hint=_HINT
         )
+    patterns = directory_patterns(directory, requested_patterns(work.process))
+    rules = IgnoreRules(patterns)
+
+    def is_excluded(entry: TreeEntry) -> bool:
+        return rules.is_excluded(entry) or _check_entry(entry)
+
     try:
-        if is_larger_than(directory, DIRECTORY_BYTES_MAX, is_excluded=_check_entry):
+        if is_larger_than(directory, DIRECTORY_BYTES_MAX, is_excluded=is_excluded):
             raise ConfigError(
                 f"{directory} exceeds the upload limit of {size_text(DIRECTORY_BYTES_MAX)}",
                 code="MX2022",
-                hint=_HINT,
+                hint=exclusion_hint(directory, is_excluded),
             )
         origin = tarfile.TarInfo(ORIGIN)
         origin.type, origin.mode = tarfile.DIRTYPE, 0o700
         origin.pax_headers = {"comment": _origin(directory)}
         out.write(origin.tobuf(tarfile.PAX_FORMAT))
-        skipped = write_archive(directory, out, DIRECTORY_BYTES_MAX, is_excluded=_check_entry)
+        skipped = write_archive(directory, out, DIRECTORY_BYTES_MAX, is_excluded=is_excluded)
     except OSError as error:
         raise ConfigError(
             f"failed to archive {directory}: {error.strerror}", code="MX1101"
         ) from error
     digest, size = digest_and_size(Path(out.name))
     process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
+    if patterns:  # The node applies them to the results.
+        process["exclude"] = list(patterns)
     work = replace(work, process=process, directory=digest, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
 
@@ -116,6 +127,8 @@ def write_results(
         applies_deletions=False,
         allows_outside_links=False,
         reuses_conflict_copies=True,
+        guards_settings=True,
+        continues_repositories=False,
     )
     try:
         # msgspec's decoder rejects the lone surrogates of a name that is not UTF-8.
@@ -123,8 +136,16 @@ def write_results(
         directory.mkdir(parents=True, exist_ok=True)
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
         deleted = map(str, before.pop(DELETED, ())[1:])
+        # The node wrote the manifest, and no upload has a repository.
+        before = {path: entry for path, entry in before.items() if ".git" not in path.split("/")}
         return extract_changes(
-            archive, before, directory.resolve(), policy, is_origin=is_origin, deleted=deleted
+            archive,
+            before,
+            directory.resolve(),
+            policy,
+            patterns=directory_patterns(directory),
+            is_origin=is_origin,
+            deleted=deleted,
         )
     except (OSError, tarfile.TarError, ValueError, msgspec.ValidationError) as error:
         reason = error.strerror if isinstance(error, OSError) else error

@@ -9,7 +9,7 @@ from maxwell.config.job_options import PROCESS_KEYS
 from maxwell.config.table_reader import Source, Table
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
-from maxwell.util.archive.ignore_rules import IGNORE_FILE, parse_pattern
+from maxwell.util.archive.ignore_rules import IGNORE_FILE, parse_pattern, without_repeats
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -52,18 +52,16 @@ def directory_patterns(directory: Path, exclude: Sequence[str] = ()) -> tuple[st
     file = directory / IGNORE_FILE
     if not os.path.lexists(file):
         return tuple(exclude)
-    # In an uploaded directory, a symlink must not reveal the node's files.
-    is_inside = os.path.realpath(file).startswith(os.path.join(os.path.realpath(directory), ""))
-    if not (is_inside and os.path.isfile(file)):
+    if file.is_symlink():  # A job could rewrite the target, and later jobs would receive more.
         raise ConfigError(
-            f"{file} is not a regular file or a symlink to one in the same directory tree",
+            f"{file} must not be a symlink",
             code="MX1002",
-            hint="replace it with a text file that has one pattern per line",
+            hint="replace it with a copy of its target",
         )
     text = read_text(file, what="ignore file", such_as=IGNORE_FILE, too_long=_SIZE_HINT)
     lines = text.split("\n")
     found = [line for line in lines if line.strip(" ") and not line.startswith("#")]
-    patterns = tuple(dict.fromkeys(reversed([*found, *exclude])))[::-1]
+    patterns = without_repeats([*found, *exclude])
     if problem := _size_problem(patterns):
         raise ConfigError(f"{file}: {problem}", code="MX1006", hint=_SIZE_HINT)
     for line in dict.fromkeys(found):

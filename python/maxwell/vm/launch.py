@@ -16,6 +16,7 @@ from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.executor.guest_environment import API_VARIABLE, PACKAGE_DIRECTORY, REPORT_VARIABLE
 from maxwell.gateway.bypass_detection import gateway_variables, retained_keys
 from maxwell.units import format_bytes
+from maxwell.util.write_back.git.active_paths import GIT_VARIABLES
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
 from maxwell.vm.files.shares import plan_shares, share_bytes
 from maxwell.vm.images.boot_files import boot_files
@@ -88,7 +89,9 @@ def prepare_vm(
     """
     progress = progress or (lambda text: None)
     sandbox = checked_bubblewrap()
-    shares = plan_shares(cwd, spec.dirs, os.environ, Confinement(env_files=spec.env_files))
+    shares = plan_shares(
+        cwd, spec.dirs, os.environ, Confinement(env_files=spec.env_files), patterns=spec.exclude
+    )
     memory_mib = guest_memory_mib(spec.memory_max_bytes + share_bytes(shares))
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
@@ -169,7 +172,13 @@ def wrap(
     """
     gateway = {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
     shares = plan_shares(
-        cwd or Path.cwd(), spec.dirs, environ, confinement, gateway, excluded=prepared.excluded
+        cwd or Path.cwd(),
+        spec.dirs,
+        environ,
+        confinement,
+        gateway,
+        excluded=prepared.excluded,
+        patterns=spec.exclude,
     )
     if spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
@@ -220,8 +229,15 @@ def wrap(
 
 
 def _is_for_runner(name: str) -> bool:
-    """Selects the variables that Python needs to start, and the daemon's mark on its children."""
-    return name in {"LD_LIBRARY_PATH", "LANG", "LC_ALL", "LC_CTYPE", "MAXWELL_NODE_MARK"}
+    """Selects the variables that Python and the write-back need, and the daemon's mark."""
+    return name in {
+        "LD_LIBRARY_PATH",
+        "LANG",
+        "LC_ALL",
+        "LC_CTYPE",
+        "MAXWELL_NODE_MARK",
+        *GIT_VARIABLES,
+    }
 
 
 def _guest_api_variables(variables: Mapping[str, str], services: Services) -> dict[str, str]:

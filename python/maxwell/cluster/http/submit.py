@@ -36,9 +36,11 @@ from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
+from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
 from maxwell.errors import ConfigError, MaxwellError, VmError
@@ -72,6 +74,8 @@ class CarriedDirectory(msgspec.Struct, frozen=True):
     digest: str = ""
     warnings: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
+    patterns: tuple[str, ...] = ()
+    """The patterns of its ignore file and of `exclude`."""
 
 
 class _PreparedJob(NamedTuple):
@@ -120,16 +124,18 @@ class SubmissionRouter:
         if path is None:
             return None
         directories, excluded = self._member.directories, ()
+        requested = requested_patterns(submission.process)
+        patterns = await asyncio.to_thread(directory_patterns, path, requested)
         if requests_vm(submission.process or {}):
             packed, excluded = await asyncio.to_thread(
-                directories.pack_for_vm, path, submission.masked_files
+                directories.pack_for_vm, path, submission.masked_files, patterns
             )
         else:
-            packed = await asyncio.to_thread(directories.pack, path)
+            packed = await asyncio.to_thread(directories.pack, path, patterns)
         if any(encodable(name) != name for name in excluded):
-            raise ConfigError(f"{path} has a virtual environment whose path is not valid UTF-8")
+            raise ConfigError(f"{path} has a repository or environment whose path is not UTF-8")
         return CarriedDirectory(
-            self._member.name, str(path), packed.digest, tuple(packed.warnings), excluded
+            self._member.name, str(path), packed.digest, tuple(packed.warnings), excluded, patterns
         )
 
     async def submit(
@@ -238,6 +244,8 @@ class SubmissionRouter:
                 spec = await with_image_digest(spec)
             vm = VmJob(image=image_digest(spec), memory_max_bytes=config.memory_max_bytes)
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
+        if carried.patterns:  # The job keeps them even if the ignore file changes.
+            spec = replace(spec, process={**(spec.process or {}), "exclude": [*carried.patterns]})
         if vm is not None:
             vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
@@ -315,6 +323,8 @@ class SubmissionRouter:
         warnings: tuple[str, ...] = (),
     ) -> list[str]:
         """Submits a pinned process or a batch to the engine, under a cluster-wide unique name."""
+        if batch_template is None:
+            check_in_place(submission)
         process, pinned = submission.process, self._member.pinned
         if process is None:
             await self._check_fleet_limits(submission)

@@ -9,13 +9,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.models import Submission
 from maxwell.cluster.core.job_status import result_nodes, with_missing_results
 from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
 from maxwell.cluster.jobs.workdir_transfer import RETAIN_DAYS, Delivery, undelivered_path
+from maxwell.config.exclusions import requested_patterns
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -38,6 +41,10 @@ class SavedResults(NamedTuple):
     """Why some are missing."""
 
 
+def _patterns(row: JobRow) -> tuple[str, ...]:
+    return requested_patterns(msgspec.json.decode(row.work or "{}", type=Submission).process)
+
+
 class ResultDelivery:
     """Saves, writes back and finally deletes the archives of jobs' results."""
 
@@ -54,7 +61,9 @@ class ResultDelivery:
         """Archives an attempt's directory, and copies it to a second node and to a VM's target."""
         member = self._member
         baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
-        saved = await asyncio.to_thread(member.directories.save, directory, baseline)
+        saved = await asyncio.to_thread(
+            member.directories.save, directory, baseline, _patterns(row)
+        )
         copies, warnings = [member.name], list(saved.warnings)
         if saved.digest not in ("", row.sent):
             warnings += await self._replicate(row, saved.digest)
@@ -133,7 +142,13 @@ class ResultDelivery:
                     await member.files.fetch([row.sent], sources, verify=True)
                 write, directory = member.directories.write_back, Path(row.folder_at)
                 delivery = await asyncio.to_thread(
-                    write, row.folder, row.sent, directory, row.name, row.vm
+                    write,
+                    row.folder,
+                    row.sent,
+                    directory,
+                    row.name,
+                    row.vm,
+                    patterns=_patterns(row),
                 )
         except Exception as cause:
             error = as_job_error(cause)

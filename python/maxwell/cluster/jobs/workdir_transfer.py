@@ -19,6 +19,8 @@ from maxwell.records.run_directory import file_name
 from maxwell.util.archive.changes import ChangeFilter, deleted_paths
 from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
+from maxwell.util.archive.ignore_rules import IgnoreRules
+from maxwell.util.archive.largest_entry import exclusion_hint
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
@@ -27,15 +29,16 @@ from maxwell.util.write_back.archive_reader import (
     extract_merged,
     has_same_entries,
 )
-from maxwell.util.write_back.report import NOT_COPIED, PROTECTED
-from maxwell.util.write_back.writer import Policy
+from maxwell.util.write_back.policy import Policy
+from maxwell.util.write_back.report import EXCLUDED, NOT_COPIED, NOT_WRITTEN, PROTECTED, Report
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
     from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.util.archive.directory_walk import TreeEntry
 
 JOBS_DIR: Final = "jobs"
 """The parent of the jobs' working directories, relative to the node's state directory."""
@@ -83,7 +86,7 @@ class JobDirectories:
         self._uploads = uploads
 
     def pack_for_vm(
-        self, directory: Path, masked_files: Sequence[str]
+        self, directory: Path, masked_files: Sequence[str], patterns: Sequence[str] = ()
     ) -> tuple[PackedDirectory, tuple[str, ...]]:
         """Archives the part of a submitted directory that a VM receives.
 
@@ -94,24 +97,36 @@ class JobDirectories:
         """
         from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
 
-        selection = VmDirectoryFilter(directory, masked_files, self._root.parent)
-        return self.pack(directory, selection), tuple(sorted(selection.excluded))
+        selection = VmDirectoryFilter(directory, masked_files, self._root.parent, patterns)
+        return self.pack(directory, patterns, selection), tuple(sorted(selection.excluded))
 
-    def pack(self, directory: Path, selection: VmDirectoryFilter | None = None) -> PackedDirectory:
-        """Archives a submitted directory.
+    def pack(
+        self,
+        directory: Path,
+        patterns: Sequence[str] = (),
+        selection: VmDirectoryFilter | None = None,
+    ) -> PackedDirectory:
+        """Archives a submitted directory, without the paths that `patterns` exclude.
 
         Raises:
             ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
         """
+        rules = IgnoreRules(patterns)
+
+        def is_excluded(entry: TreeEntry) -> bool:
+            return rules.is_excluded(entry) or bool(selection and selection.is_excluded(entry))
+
         try:
-            state, is_excluded = self._root.parent.stat(), selection and selection.is_excluded
+            state = self._root.parent.stat()
             if is_larger_than(directory, FILE_BYTES_MAX, state, is_excluded=is_excluded):
                 raise ConfigError(
                     f"{directory} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
                     code="MX2022",
-                    hint="choose a smaller directory with --workdir",
+                    hint=exclusion_hint(directory, is_excluded),
                 )
-            digest, skipped = self._archive(directory, selection)
+            digest, skipped = self._archive(
+                directory, is_excluded, selection and selection.replaced
+            )
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
             raise ConfigError(
@@ -143,31 +158,45 @@ class JobDirectories:
             ) from error
         return directory
 
-    def save(self, name: str, baseline: str = "") -> PackedDirectory:
+    def save(self, name: str, baseline: str = "", patterns: Sequence[str] = ()) -> PackedDirectory:
         """Archives an exited job's working directory. The digest is empty on failure.
 
         With `baseline`, the submitted archive, only changes are stored. If there are none, the
         digest is `baseline`.
         """
         directory, changes = self._root / name, None
+        rules, report = IgnoreRules(patterns), Report()
+
+        def is_excluded(entry: TreeEntry) -> bool:
+            if is_match := rules.is_excluded(entry):
+                report.add(NOT_WRITTEN, EXCLUDED, entry.path)
+            return is_match
+
         with suppress(ConfigError, OSError, tarfile.TarError):  # A whole archive also serves.
             self._uploads.discard_if_corrupt(baseline)
             changes = ChangeFilter(self._uploads.link_as(baseline, ""))
         try:
-            digest, skipped = self._archive(directory, changes=changes)
+            digest, skipped = self._archive(directory, is_excluded, changes=changes)
         except Exception as cause:
             error = f"results not saved: {as_job_error(cause).message}"
             return PackedDirectory("", [error, *self._retain(directory)], error)
         error = skipped.failure("some results not saved")
         warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
-        return PackedDirectory(digest or baseline, warnings, error)
+        return PackedDirectory(digest or baseline, report.take() + warnings, error)
 
     def remove(self, name: str) -> None:
         """Removes a working directory."""
         remove_tree(self._root / name)
 
     def write_back(
-        self, digest: str, baseline: str, directory: Path, job: str, vm: VmJob | None = None
+        self,
+        digest: str,
+        baseline: str,
+        directory: Path,
+        job: str,
+        vm: VmJob | None = None,
+        *,
+        patterns: tuple[str, ...] = (),
     ) -> Delivery:
         """Writes a job's changes to the directory it was submitted from.
 
@@ -177,6 +206,7 @@ class JobDirectories:
             directory: the destination.
             job: the job's name, which is appended to the names of conflicting files.
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
+            patterns: the exclusion patterns with which the directory was archived.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
@@ -193,7 +223,7 @@ class JobDirectories:
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
             policy = Policy(
                 file_name(job),
-                protected_names=frozenset({b".git"} if vm else ()),
+                guards_settings=True,
                 applies_deletions=vm is not None and not vm.has_unsaved_files,
                 allows_outside_links=vm is not None,
                 reuses_conflict_copies=True,
@@ -204,6 +234,7 @@ class JobDirectories:
                 directory,
                 policy,
                 protected=vm.excluded if vm else (),
+                patterns=patterns,
                 deleted=deleted,
                 failed=failed,
             )
@@ -238,7 +269,8 @@ class JobDirectories:
     def _archive(
         self,
         directory: Path,
-        selection: VmDirectoryFilter | None = None,
+        is_excluded: Callable[[TreeEntry], bool],
+        replaced: Mapping[str, bytes] | None = None,
         changes: ChangeFilter | None = None,
     ) -> tuple[str, SkippedPaths]:
         """Stores an archive and returns its digest, which is empty if `changes` finds none."""
@@ -249,8 +281,8 @@ class JobDirectories:
                 out,
                 FILE_BYTES_MAX,
                 self._root.parent.stat(),
-                is_excluded=selection and selection.is_excluded,
-                replaced=selection and selection.replaced,
+                is_excluded=is_excluded,
+                replaced=replaced,
                 is_unchanged=changes and changes.is_unchanged,
             )
             if changes is not None and not changes.finish(out):

@@ -32,6 +32,7 @@ from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
+    check_in_place,
     read_account,
     read_bid,
     read_daily_limit,
@@ -78,6 +79,7 @@ class Handlers:
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Validates a submission, sends it to the engine and returns the process names."""
+        check_in_place(submission)
         return await self.submit_local(submission)
 
     async def submit_local(

@@ -138,6 +138,17 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     return await asyncio.to_thread(_read_with_files, body, uploads)
 
 
+def check_in_place(body: Submission) -> None:
+    """Rejects `exclude` for a `--carry` command that runs in the submitted directory after all."""
+    process = body.process or {}
+    if body.carry and process.get("exclude") and not requests_vm(process):
+        raise ConfigError(
+            "exclude: cannot be applied, because the job would run in its directory, not in a copy",
+            code="MX1009",
+            hint="add --vm; --carry makes a copy only in a cluster, for a job that is not pinned",
+        )
+
+
 def _check_directory(body: Submission) -> None:
     process = body.process or {}
     if not requests_vm(process):

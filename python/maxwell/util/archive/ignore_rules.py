@@ -11,6 +11,8 @@ import itertools
 import os
 import re
 import stat
+from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -19,9 +21,6 @@ if TYPE_CHECKING:
     from maxwell.util.archive.directory_walk import TreeEntry
 
 IGNORE_FILE: Final = ".maxwellignore"
-EXCLUDE_HINT: Final = (
-    f"leave out what the job does not need with --exclude PATTERN or a {IGNORE_FILE} file"
-)
 _CLASSES: Final = {
     b"alnum": b"0-9A-Za-z", b"alpha": b"A-Za-z", b"blank": rb" \t", b"cntrl": rb"\x00-\x1f\x7f",
     b"digit": b"0-9", b"graph": b"!-~", b"lower": b"a-z", b"print": b" -~",
@@ -54,10 +53,21 @@ class IgnoreRules:
         self._final = list(itertools.takewhile(lambda pattern: not pattern.is_negated, parsed))
         self._for_directories = _groups(parsed)
         self._for_files = _groups(pattern for pattern in parsed if not pattern.needs_directory)
+        self._matches_parent = lru_cache(1_024)(self.matches)
+
+    def find(self, path: str, *, is_directory: bool) -> str:
+        """Returns the outermost excluded entry on a path, or an empty string."""
+        if not self._for_directories:
+            return ""
+        for parent in itertools.accumulate(path.split("/")[:-1], "{}/{}".format):
+            if self._matches_parent(parent, is_directory=True):
+                return parent
+        return path if self.matches(path, is_directory=is_directory) else ""
 
     def matches(self, path: str, *, is_directory: bool) -> bool:
         """Returns whether a path is excluded, given that none of its parents is."""
-        if groups := self._for_directories if is_directory else self._for_files:
+        groups = self._for_directories if is_directory else self._for_files
+        if groups and "/.git/" not in f"/{path}":  # A pattern such as `*.pack` would corrupt it.
             encoded = os.fsencode(path)
             name = encoded.rpartition(b"/")[2]
             for group in groups:
@@ -105,6 +115,40 @@ class _Group:
 
 def _groups(patterns: Iterable[Pattern]) -> list[_Group]:
     return [_Group(list(run)) for _, run in itertools.groupby(patterns, lambda p: p.is_negated)]
+
+
+def patterns_below(patterns: Sequence[str], directory: str) -> tuple[str, ...]:
+    """Rewrites patterns to have the same effect relative to a subdirectory.
+
+    >>> patterns_below(["*.log", "/a/b/", "/c/d"], "a")
+    ('*.log', '/b/')
+    """
+    for name in directory.split("/"):
+        patterns = without_repeats(new for old in patterns for new in _descend(old, name))
+    return tuple(patterns)
+
+
+def _descend(text: str, name: str) -> list[str]:
+    pattern = parse_pattern(text)
+    if not pattern.is_anchored:
+        return [text]
+    rests, glob, start = list[bytes](), pattern.glob + b"/", 0
+    for end in (slash.start() for slash in re.finditer(b"/", glob)):
+        if glob[start:end].startswith(b"**") and not glob[start:end].strip(b"*"):
+            rests.append(glob[start:-1])
+            start = end + 1
+            continue
+        with suppress(ValueError):  # The slash is inside brackets.
+            if re.fullmatch(_translate(glob[start : end + 1]), os.fsencode(name) + b"//"):
+                rests.append(glob[end + 1 : -1])
+            break
+    before, after = "!" * pattern.is_negated, "/" * pattern.needs_directory
+    return [f"{before}/{os.fsdecode(rest)}{after}" for rest in rests if rest]
+
+
+def without_repeats(patterns: Iterable[str]) -> tuple[str, ...]:
+    """Keeps only the last of equal patterns, which has the same effect."""
+    return tuple(dict.fromkeys(reversed(list(patterns))))[::-1]
 
 
 def parse_pattern(text: str) -> Pattern:

@@ -21,11 +21,12 @@ from maxwell.util.archive.directory_walk import open_directory
 from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.util.user_file_io import CHUNK_BYTES
 from maxwell.util.write_back.baseline import Baseline, Fingerprint
-from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED, Report
-from maxwell.util.write_back.writer import Policy, WriteBack
+from maxwell.util.write_back.policy import Policy
+from maxwell.util.write_back.report import NOT_DELETED, NOT_WRITTEN, PROTECTED, Report
+from maxwell.util.write_back.writer import WriteBack
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
     from pathlib import Path
 
     from maxwell.util.archive.directory_walk import TreeEntry
@@ -78,7 +79,8 @@ def extract_changes(
     root: Path,
     policy: Policy,
     *,
-    protected: Iterable[str] = (),
+    protected: Collection[str] = (),
+    patterns: tuple[str, ...] = (),
     is_origin: bool = True,
     deleted: Iterable[str] | None = None,
     failed: SkippedPaths | None = None,
@@ -102,11 +104,12 @@ def extract_changes(
             before = _manifest(archive)
     baseline = Baseline(
         copied={os.fsencode(path): _fingerprint(entry) for path, entry in before.items()},
-        protected={os.fsencode(path.lower()) for path in protected},
+        patterns=patterns,
     )
     if not is_origin:
         baseline.absent = set(baseline.copied)
-    writer, failed = WriteBack(str(root), baseline, policy, Report()), failed or SkippedPaths()
+    writer = WriteBack(str(root), baseline, policy, Report(), protected)
+    failed = failed or SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         missing = before.keys() - _manifest(archive).keys()
         # `tarfile` takes a truncated header for the end, and the rest would look deleted.
@@ -115,7 +118,9 @@ def extract_changes(
         for path, error in _put_changes(archive, before, writer):
             failed.add(path, error)
     for path in missing if deleted is None else missing.intersection(deleted):
-        if not writer.is_protected(path, is_directory=False):
+        if refusal := writer.filter.refusal(path, 0):
+            writer.report.add(NOT_DELETED, *refusal)
+        else:
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)
     return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
@@ -162,8 +167,11 @@ def _put_changes(
 
 
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
-    if writer.is_protected(path, is_directory=member.isdir()):
-        raise OSError(errno.EPERM, PROTECTED)
+    if refusal := writer.filter.refusal(path, int(_describe(member)[0])):
+        if refusal.reason == PROTECTED:  # The node then keeps the results.
+            raise OSError(errno.EPERM, PROTECTED)
+        writer.report.add(NOT_WRITTEN, *refusal)
+        return
     if "/" in path and not writer.baseline.versions(os.path.dirname(path)):
         # An archive from another program need not list directories.
         for parent in itertools.accumulate(path.split("/")[:-1], "{}/{}".format):

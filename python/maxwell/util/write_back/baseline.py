@@ -77,6 +77,8 @@ class Baseline(msgspec.Struct):
     """The copied or written entries that may be missing without the user having deleted them."""
     root: bytes = b""
     """The directory that a VM wrote to. Empty in a checkpoint that does not record `absent`."""
+    patterns: tuple[str, ...] = ()
+    """The exclusion patterns with which the job started."""
 
     def is_unchanged(self, path: str, current: Fingerprint) -> bool:
         """Returns whether a host entry is a version that the job has seen.

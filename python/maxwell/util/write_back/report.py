@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Final
+from typing import Final, NamedTuple
 
 from maxwell.util.archive.skipped_paths import SkippedPaths
 
@@ -14,8 +14,16 @@ UNAPPLIED: Final = "deletions not applied"
 RENAMED: Final = "conflicting results saved under new names"
 RECREATED: Final = "recreated for results"
 PROTECTED: Final = "the path is protected"
+EXCLUDED: Final = "matches --exclude or .maxwellignore"
 _REMEMBERED_MAX: Final = 1_000
 """Limit on the warnings that are remembered so that later change sets do not repeat them."""
+
+
+class Refusal(NamedTuple):
+    """The reason why an entry is not written, and the entry or its parent that this applies to."""
+
+    reason: str
+    path: str
 
 
 class Report:

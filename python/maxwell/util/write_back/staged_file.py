@@ -43,17 +43,25 @@ class StagedFile:
 
     def _create(self) -> int:
         try:
-            return os.open(".", os.O_WRONLY | os.O_TMPFILE, 0o600, dir_fd=self.parent_fd)
+            return os.open(".", os.O_RDWR | os.O_TMPFILE, 0o600, dir_fd=self.parent_fd)
         except OSError as error:
             if error.errno not in _TMPFILE_UNSUPPORTED:
                 raise
         self._name = temporary_name()
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL
         return os.open(self._name, flags, 0o600, dir_fd=self.parent_fd)
 
     def write(self, data: memoryview) -> None:
         while data:
             data = data[os.write(self._fd, data) :]
+
+    def read(self, bytes_max: int) -> bytes:
+        """Returns the start of the content."""
+        return os.pread(self._fd, min(bytes_max, os.fstat(self._fd).st_size), 0)
+
+    def replace(self, content: bytes) -> None:
+        os.ftruncate(self._fd, os.lseek(self._fd, 0, os.SEEK_SET))
+        self.write(memoryview(content))
 
     def copy(self, source: Path) -> None:
         """Takes the content of a file, preserving sparse regions."""
@@ -70,13 +78,24 @@ class StagedFile:
                 if key.startswith(_COPIED_ATTRIBUTES):
                     os.setxattr(self._fd, key, os.getxattr(original, key, follow_symlinks=False))
 
-    def finish(self, mode: int, mtime_ns: int) -> str:
-        """Sets the metadata and returns the file's temporary name, which the caller renames."""
+    def finish(self, mode: int, mtime_ns: int) -> None:
+        """Sets the metadata."""
         if self._name:
             os.fsync(self._fd)  # Network file systems report a full disk only now.
         with suppress(OSError):  # Not every file system stores these.
             os.utime(self._fd, ns=(mtime_ns, mtime_ns))
             os.fchmod(self._fd, mode)
+
+    def create_as(self, name: str) -> bool:
+        """Tries to give the file an unused name in one step, so that a crash leaves no trace."""
+        if not self._name:
+            with suppress(FileExistsError):
+                os.link(f"/proc/self/fd/{self._fd}", name, dst_dir_fd=self.parent_fd)
+                return True
+        return False
+
+    def link_temporarily(self) -> str:
+        """Returns the file's temporary name, which the caller renames."""
         if not self._name:
             self._name = temporary_name()
             os.link(f"/proc/self/fd/{self._fd}", self._name, dst_dir_fd=self.parent_fd)

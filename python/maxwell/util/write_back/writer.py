@@ -13,7 +13,7 @@ import os
 import stat
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from maxwell.util.archive.directory_walk import (
     is_identical,
@@ -25,32 +25,19 @@ from maxwell.util.archive.directory_walk import (
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import put_file
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
+from maxwell.util.write_back.path_filter import PathFilter
 from maxwell.util.write_back.report import NOT_DELETED, RECREATED, RENAMED, UNAPPLIED
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Collection, Generator
 
     from maxwell.util.write_back.baseline import Baseline
+    from maxwell.util.write_back.policy import Policy
     from maxwell.util.write_back.report import Report
 
 _NAME_BYTES_MAX: Final = 255
-
-
-class Policy(NamedTuple):
-    """The rules that differ between kinds of job."""
-
-    suffix: str
-    """Appended to the name of the job's version in a conflict."""
-    protected_names: frozenset[bytes] = frozenset()
-    """Lower-case names that are never written at any depth, besides `Baseline.protected`."""
-    applies_deletions: bool = True
-    allows_outside_links: bool = True
-    reuses_conflict_copies: bool = False
-    """Whether an identical earlier copy serves for a conflict, so that a delivery can be repeated.
-    Unsafe if more change sets follow, since they would overwrite that copy."""
-    compares_inodes: bool = False
-    """Whether the baseline's fingerprints have inode numbers."""
+_BARE_REPOSITORY: Final = "it would complete a bare git repository"
 
 
 class WriteBack:
@@ -63,15 +50,24 @@ class WriteBack:
         baseline: what the job received, which is kept up to date.
         policy: the rules for this kind of job.
         report: receives the entries that were not changed as in the job's copy.
+        omitted: relative paths that the job did not receive, which become protected.
 
     Attributes:
+        filter: must have accepted an entry before it is put or deleted.
         added_bytes: the net growth of the directory.
         added_entries: the net increase in its entries.
         path_bytes: the total length of the paths in `baseline.written`.
         other_jobs: the jobs that are known to have changed host paths, which warnings name.
     """
 
-    def __init__(self, root: str, baseline: Baseline, policy: Policy, report: Report) -> None:
+    def __init__(
+        self,
+        root: str,
+        baseline: Baseline,
+        policy: Policy,
+        report: Report,
+        omitted: Collection[str] = (),
+    ) -> None:
         self.root = root
         self.baseline = baseline
         self.added_bytes = 0
@@ -79,27 +75,11 @@ class WriteBack:
         self.path_bytes = sum(map(len, baseline.written))
         self.policy = policy
         self.report = report
+        self.filter = PathFilter(root, baseline, policy, report, omitted)
         self.other_jobs: dict[str, str] = {}
         self._deleted: set[str] = set()
         self._displaced: dict[str, tuple[str, Fingerprint]] = {}
         """The old name and version of entries that change from or to a directory."""
-        self._protected_parents = {
-            path[:end] for path in baseline.protected for end, c in enumerate(path) if c == ord("/")
-        }
-
-    def is_protected(self, path: str, *, is_directory: bool) -> bool:
-        """Returns whether an entry must not be written.
-
-        The parents of a protected path must remain directories, or a symlink could redirect it.
-        """
-        key = os.fsencode(path.lower())
-        parts = key.split(b"/")
-        prefixes = (b"/".join(parts[: n + 1]) for n in range(len(parts)))
-        return (
-            not self.policy.protected_names.isdisjoint(parts)
-            or not self.baseline.protected.isdisjoint(prefixes)
-            or (not is_directory and key in self._protected_parents)
-        )
 
     def stage_file(self, path: str) -> StagedFile:
         """Creates the file that `put_file` later moves into place."""
@@ -107,12 +87,20 @@ class WriteBack:
             return StagedFile(fd)
 
     def put_file(self, path: str, file: StagedFile, mode: int, mtime_ns: int) -> None:
+        if self.filter.git and not self.filter.git.clean(path, file):
+            return
         name = os.path.basename(self.baseline.host_path(path))
         current = self._read(name, file.parent_fd)
         if current is not None and stat.S_ISREG(current.mode):
             file.inherit(name)
             mode = self._merge_mode(path, mode, current)
-        self._install(path, file.parent_fd, file.finish(mode, mtime_ns), name)
+        file.finish(mode, mtime_ns)
+        if current is None and self._may_create(path) and file.create_as(name):
+            version = self._read(name, file.parent_fd)
+            self._count(None, version)
+            self._record(path, version)
+        else:
+            self._install(path, file.parent_fd, file.link_temporarily(), name)
 
     def copy_file(self, path: str, source: Path, mode: int, mtime_ns: int) -> None:
         """Like `put_file`, but an existing file keeps its mode and hard links.
@@ -151,6 +139,8 @@ class WriteBack:
         # The owner keeps full access, which later changes inside the directory need.
         mode |= stat.S_IRWXU
         with self._parent(path) as (fd, name):
+            if self.filter.completes_repository(path):
+                name = self._set_directory_aside(path, fd, name, None, mode)
             with suppress(FileExistsError):
                 os.mkdir(name, mode, dir_fd=fd)
                 self.added_entries += 1
@@ -171,7 +161,8 @@ class WriteBack:
             if current is None or not stat.S_ISREG(current.mode):
                 return
             if not self.baseline.is_unchanged(path, current):
-                self.report.add("mode and time not written back", self._reason(path), path)
+                if (current.mode & 0o777, current.mtime_ns) != (mode, mtime_ns):
+                    self.report.add("mode and time not written back", self._reason(path), path)
                 return
             # Changing the file by name would follow a symlink that replaced it.
             file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=fd)
@@ -189,6 +180,7 @@ class WriteBack:
 
     def cancel_deletions(self) -> None:
         """Forgets the deletions of a failed change set. Its type changes wait for the next one."""
+        self.filter.refresh()
         self._deleted.clear()
         for path in self._displaced:
             reason = "the original is kept until all results are written"
@@ -216,10 +208,13 @@ class WriteBack:
                         if not current.matches(old):
                             raise FileExistsError
                         self._remove(name, fd, current)
+                    elif self.filter.completes_repository(path):
+                        raise FileExistsError
                     os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
             except OSError:
                 self._rename(path, new_name)
                 self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
+        self.filter.refresh()
 
     def _report_unapplied(self, removed: set[str]) -> None:
         """Names the deleted entries that stay, except those below another `removed` entry."""
@@ -246,6 +241,8 @@ class WriteBack:
                 current = self._read(entry.name, entry.parent_fd)
                 if current is None or not self.baseline.is_unchanged(entry.path, current):
                     return []
+                if self.filter.rules.is_excluded(entry):  # Bytecode always counts as unchanged.
+                    return []
                 paths.append(entry.path)
             return paths
         return []
@@ -268,13 +265,18 @@ class WriteBack:
             reason = "contains files that the job does not have" if is_in_use else error.strerror
             self.report.add(NOT_DELETED, str(reason), path)
 
+    def _may_create(self, path: str) -> bool:
+        """Returns whether a file or symlink that is missing on the host can have its own name."""
+        is_deleted = self.baseline.expects(path, is_directory=False)
+        return not (is_deleted or self.filter.completes_repository(path))
+
     def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
         """Renames a new file or symlink to its name, or to another name in case of a conflict."""
         version = self._read(temporary, fd)
         current = self._read(name, fd)
         is_known = current is not None and self.baseline.is_unchanged(path, current)
         if current is None:
-            is_free = not self.baseline.expects(path, is_directory=False)
+            is_free = self._may_create(path)
         else:
             is_free = is_known and not stat.S_ISDIR(current.mode)
         if is_free:
@@ -298,9 +300,12 @@ class WriteBack:
 
     def _set_aside(self, path: str, name: str, current: Fingerprint | None, other: str) -> None:
         """Notes that the job's entry was created as `other`, because it cannot have `name`."""
+        is_repository = self.filter.completes_repository(path)
         self._rename(path, other)
         if current is None or not self.baseline.is_unchanged(path, current):
             reason = self._reason(path, is_deleted=current is None)
+            if is_repository:
+                reason = f"{_BARE_REPOSITORY}; review its config and hooks, then remove the suffix"
             self.report.add(RENAMED, reason, self.baseline.host_path(path))
             return
         if path in self._displaced:
@@ -308,7 +313,7 @@ class WriteBack:
         self._displaced[path] = (name, current)
 
     def _set_directory_aside(
-        self, path: str, fd: int, name: str, current: Fingerprint, mode: int
+        self, path: str, fd: int, name: str, current: Fingerprint | None, mode: int
     ) -> str:
         """Creates the job's directory under a conflict name, which it returns."""
         other = next(n for n in self._conflict_names(path) if not self._read(n, fd))
@@ -340,7 +345,7 @@ class WriteBack:
             while stem and len(os.fsencode(stem + tail)) > _NAME_BYTES_MAX:
                 stem = stem[:-1]
             other = os.path.join(parent, stem + tail)
-            if other != path and not self.is_protected(other, is_directory=False):
+            if other != path and not self.filter.is_reserved(other):
                 yield stem + tail
 
     def _reason(self, path: str, *, is_deleted: bool = False) -> str:
@@ -398,6 +403,9 @@ class WriteBack:
                 if isinstance(error, NotADirectoryError):
                     self._set_replaced_parent_aside(path)
                     host_path = self.baseline.host_path(path)
+                parents = itertools.accumulate(parent.split("/"), "{}/{}".format)
+                if any(map(self.filter.completes_repository, parents)):
+                    raise OSError(errno.EPERM, _BARE_REPOSITORY) from error
                 self.added_entries += path.count("/")
                 fd = stack.enter_context(open_parent(root, host_path))
                 is_deleted = isinstance(error, FileNotFoundError)

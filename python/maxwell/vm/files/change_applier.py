@@ -13,9 +13,9 @@ from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.baseline import Fingerprint, is_bytecode_cache
-from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
+from maxwell.vm.files.write_policy import admit
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -62,11 +62,7 @@ class ChangeApplier:
             if record.size == errno.EFBIG:
                 reason = f"over the limit of {size_text(self._limit_bytes)}"
             self._failures.add(record.path or ".", OSError(record.size, reason))
-        elif record.kind == Kind.EXCLUDED or writer.is_protected(
-            record.path, is_directory=record.kind == Kind.DIRECTORY
-        ):
-            writer.report.add(NOT_WRITTEN, PROTECTED, record.path)
-        else:
+        elif admit(writer, record):
             with self._collect_failure(record):
                 self._apply(writer, record, target)
 

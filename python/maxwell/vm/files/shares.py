@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.config.exclusions import directory_patterns
 from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import check_directories, check_working_directory
+from maxwell.util.archive.ignore_rules import IgnoreRules, patterns_below
 from maxwell.util.cache_dir import cache_dir
-from maxwell.vm.files.share_tree import SizeCounter, originals, walk_share
+from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, originals, walk_share
 from maxwell.vm.spec import Share
 from maxwell.vm.storage import vm_directory
 
@@ -38,6 +40,7 @@ def plan_shares(
     gateway_variables: Mapping[str, str] | None = None,
     *,
     excluded: Iterable[str] | None = None,
+    patterns: Sequence[str] = (),
 ) -> tuple[Share, ...]:
     """Returns the working directory, followed by the additional directories.
 
@@ -51,24 +54,27 @@ def plan_shares(
         confinement: the paths to protect and the additional files to mask.
         gateway_variables: the values for provider variables in `.env` files.
         excluded: the paths that an earlier plan excluded, which avoids listing every file again.
+        patterns: the job's `exclude`, which overrides the working directory's ignore file.
 
     Raises:
-        ConfigError: MX1060 if a directory is unsafe or conflicts with another.
+        ConfigError: MX1060 if a directory is unsafe or conflicts with another; MX1002 or MX1006 if
+            its ignore file is invalid.
         VmError: MX2107 if the directories are too large or cannot be read.
     """
     directory = Path(os.path.realpath(cwd))
     check_working_directory(directory, environ)
     check_directories(dirs, directory, environ)
-    layout = _Layout(directory, dirs)
+    layout = _Layout(directory, dirs, patterns)
     kept = confinement.kept if confinement else ()
     layout.exclude(directory / path for path in (sys.prefix, *kept))
     layout.exclude([cache_dir(os.environ), vm_directory()])
     for root in layout.directories:
-        layout.exclude(filter(None, (root / ".git", find_repository(root))))
+        if os.path.lexists(root / ".git"):
+            layout.exclude(filter(None, (root / ".git", find_repository(root))))
     counter = SizeCounter()
     layout.exclude(map(Path, excluded or ()))
     for root in layout.directories if excluded is None else ():
-        layout.exclude(_find_environments(layout.share(root), counter))
+        layout.exclude(_find_trusted(layout.share(root), counter))
     mask_env_files(layout, confinement.env_files if confinement else (), gateway_variables or {})
     shares = {root: layout.share(root) for root in layout.directories}
     for entry in dirs:
@@ -95,7 +101,7 @@ def share_bytes(shares: Sequence[Share]) -> int:
 class _Layout:
     """Assigns excluded and replaced paths to the innermost share. Implements `FileLayout`."""
 
-    def __init__(self, cwd: Path, dirs: Sequence[DirConfig]) -> None:
+    def __init__(self, cwd: Path, dirs: Sequence[DirConfig], patterns: Sequence[str]) -> None:
         requested = {Path(os.path.realpath(entry.host)): entry.read_only for entry in dirs}
         self._is_read_only = {cwd: False} | requested
         self.cwd = cwd
@@ -103,6 +109,25 @@ class _Layout:
         self.files: list[bytes] = []
         self._excluded: set[Path] = set()
         self._replaced: dict[Path, bytes] = {}
+        self._patterns: dict[Path, tuple[str, ...]] = {}
+        self._rules: dict[Path, IgnoreRules] = {}
+        for root in sorted(self.directories):
+            given = (*self._inherited_patterns(root), *(patterns if root == cwd else ()))
+            self._patterns[root] = directory_patterns(root, given)
+            self._rules[root] = IgnoreRules(self._patterns[root])
+
+    def _inherited_patterns(self, root: Path) -> tuple[str, ...]:
+        """Applies an outer share's patterns, unless `--dir` names a directory that it omits."""
+        outer = next((path for path in root.parents if path in self._patterns), None)
+        if outer is None:
+            return ()
+        path = root.relative_to(outer)
+        is_omitted = (
+            ".git" in path.parts
+            or any(os.path.lexists(root / marker) for marker in ENVIRONMENT_MARKERS)
+            or self._rules[outer].find(str(path), is_directory=True)
+        )
+        return () if is_omitted else patterns_below(self._patterns[outer], str(path))
 
     def exclude(self, paths: Iterable[Path]) -> None:
         """Leaves out paths, unless the user has named them as directories to share."""
@@ -111,7 +136,8 @@ class _Layout:
     def is_visible(self, path: Path) -> bool:
         for directory in (path, *path.parents):
             if directory in self._is_read_only:
-                return True
+                relative = str(path.relative_to(directory))
+                return not self._rules[directory].find(relative, is_directory=False)
             if directory in self._excluded or directory.name == ".git":
                 break
         return False
@@ -136,24 +162,28 @@ class _Layout:
                 sorted(map(str, filter(is_inside, {*self._excluded, *self.directories})))
             ),
             replaced=tuple((str(p), data) for p, data in self._replaced.items() if is_inside(p)),
+            patterns=self._patterns[root],
         )
 
 
-def _find_environments(share: Share, counter: SizeCounter) -> list[Path]:
-    """Returns the virtual and conda environments in a share, and counts all other entries."""
+def _find_trusted(share: Share, counter: SizeCounter) -> list[Path]:
+    """Returns the repositories and Python environments in a share, and counts all other entries."""
     found: list[Path] = []
 
-    def is_environment(entry: TreeEntry) -> bool:
-        is_match = stat.S_ISDIR(entry.status.st_mode) and any(
-            os.access(
-                f"{entry.name}/{marker}", os.F_OK, dir_fd=entry.parent_fd, follow_symlinks=False
+    def is_trusted(entry: TreeEntry) -> bool:
+        is_match = stat.S_ISDIR(entry.status.st_mode) and (
+            entry.name == ".git"
+            or any(
+                os.access(
+                    f"{entry.name}/{marker}", os.F_OK, dir_fd=entry.parent_fd, follow_symlinks=False
+                )
+                for marker in ENVIRONMENT_MARKERS
             )
-            for marker in ("pyvenv.cfg", "conda-meta")
         )
         if is_match:
             found.append(Path(share.host, entry.path))
         return is_match
 
-    for _ in walk_share(share, counter, is_excluded=is_environment):
+    for _ in walk_share(share, counter, is_excluded=is_trusted):
         pass
     return found

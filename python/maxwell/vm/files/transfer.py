@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.write_back.baseline import Baseline
 from maxwell.util.write_back.report import NOT_COPIED, Report
-from maxwell.util.write_back.writer import Policy, WriteBack
 from maxwell.vm.files.change_applier import ChangeApplier
 from maxwell.vm.files.copy_in import CHUNK_BYTES, encode_shares
-from maxwell.vm.files.share_tree import originals, relative_paths
+from maxwell.vm.files.share_tree import originals
 from maxwell.vm.files.stream import ChangeParser
+from maxwell.vm.files.write_policy import share_writer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from maxwell.util.write_back.writer import WriteBack
     from maxwell.vm.spec import Share
-
-_POLICY: Final = Policy("vm", protected_names=frozenset({b".git"}))
 
 
 class FileTransfer:
@@ -43,17 +42,17 @@ class FileTransfer:
     ) -> None:
         self._shares = shares
         self._limit_bytes = limit_bytes
-        self._baselines = [Baseline(root=os.fsencode(share.host)) for share in shares]
+        self._baselines = [
+            Baseline(root=os.fsencode(share.host), patterns=share.patterns) for share in shares
+        ]
         if state:
             self._baselines = _decode_state(state, shares)
         self._report = Report()
         writers: dict[int, WriteBack] = {}
         for index in originals(shares).values():
             share, baseline = shares[index], self._baselines[index]
-            protected = relative_paths(share, (*share.excluded, *dict(share.replaced)))
-            baseline.protected |= {os.fsencode(path.lower()) for path in protected}
             if not share.read_only:
-                writers[index] = WriteBack(share.host, baseline, _POLICY, self._report)
+                writers[index] = share_writer(share, baseline, self._report)
         self._applier = ChangeApplier(writers, limit_bytes)
         self._parser = ChangeParser(self._applier)
         self._error: VmError | None = None

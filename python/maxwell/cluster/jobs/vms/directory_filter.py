@@ -32,6 +32,7 @@ class VmDirectoryFilter:
         directory: the working directory, with symlinks resolved.
         masked_files: files to mask besides `.env`, relative to `directory`.
         state: the node's state directory.
+        patterns: exclusion patterns, which the caller applies too.
 
     Attributes:
         excluded: the relative paths that are omitted.
@@ -41,10 +42,14 @@ class VmDirectoryFilter:
         MaxwellError: MX1060 if the directory is unsafe, MX2107 if it is too large or unreadable.
     """
 
-    def __init__(self, directory: Path, masked_files: Sequence[str], state: Path) -> None:
+    def __init__(
+        self, directory: Path, masked_files: Sequence[str], state: Path, patterns: Sequence[str]
+    ) -> None:
         env_files = tuple(str(directory / name) for name in masked_files)
         confinement = Confinement(kept=(str(state.absolute()),), env_files=env_files)
-        (share,) = plan_shares(directory, (), os.environ, confinement, _PLACEHOLDERS)
+        (share,) = plan_shares(
+            directory, (), os.environ, confinement, _PLACEHOLDERS, patterns=patterns
+        )
         self.excluded: Final = frozenset(relative_paths(share, share.excluded))
         self.replaced: Final = {os.path.relpath(p, directory): data for p, data in share.replaced}
 

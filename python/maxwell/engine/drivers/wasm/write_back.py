@@ -16,8 +16,9 @@ from typing import Final, NamedTuple
 
 from maxwell.records.run_directory import file_name
 from maxwell.util.write_back.baseline import Baseline, Fingerprint, read_fingerprint
+from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import NOT_WRITTEN, RECREATED, Report
-from maxwell.util.write_back.writer import Policy, WriteBack
+from maxwell.util.write_back.writer import WriteBack
 
 UNTOUCHED_NS: Final = 1
 """Sentinel mtime of copied files, which any write changes. Guests in a deterministic run cannot see

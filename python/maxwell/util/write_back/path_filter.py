@@ -1,0 +1,97 @@
+"""Decides which entries a job may write back."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import stat
+from typing import TYPE_CHECKING
+
+from maxwell.util.archive.ignore_rules import IGNORE_FILE, IgnoreRules
+from maxwell.util.write_back.report import EXCLUDED, PROTECTED, Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from maxwell.util.write_back.baseline import Baseline
+    from maxwell.util.write_back.git.guard import GitGuard
+    from maxwell.util.write_back.policy import Policy
+    from maxwell.util.write_back.report import Report
+
+
+class PathFilter:
+    """Combines protected paths, exclusion patterns and the rules for git. See `WriteBack`."""
+
+    def __init__(
+        self,
+        root: str,
+        baseline: Baseline,
+        policy: Policy,
+        report: Report,
+        omitted: Collection[str],
+    ) -> None:
+        # After a resume, a repository that the job has created looks like one of the host's.
+        self._omitted = [path for path in omitted if not _is_own_directory(path, baseline)]
+        baseline.protected |= {os.fsencode(path.lower()) for path in self._omitted}
+        self.rules = IgnoreRules(baseline.patterns)
+        self._root, self._baseline, self._policy, self._report = root, baseline, policy, report
+        self._git: GitGuard | None = None
+        self._protected_parents = {
+            path[:end] for path in baseline.protected for end, c in enumerate(path) if c == ord("/")
+        }
+
+    @property
+    def git(self) -> GitGuard | None:
+        """The rules for git, if they apply. A job that writes nothing does not pay to load them."""
+        if self._git is None and self._policy.guards_settings:
+            from maxwell.util.write_back.git.guard import GitGuard
+
+            continues = self._policy.continues_repositories
+            self._git = GitGuard(
+                self._root, self._baseline, self._report, self._omitted, continues=continues
+            )
+        return self._git
+
+    def refresh(self) -> None:
+        """Forgets the host's repositories, which can change between change sets."""
+        self._git = None
+
+    def refusal(self, path: str, kind: int) -> Refusal | None:
+        """Returns why an entry must not be written. `kind` is its file type, or 0 to delete it."""
+        is_directory = kind == stat.S_IFDIR
+        if kind and (excluded := self.rules.find(path, is_directory=is_directory)):
+            return Refusal(EXCLUDED, excluded)
+        if self._is_protected(path, is_directory=is_directory):
+            return Refusal(PROTECTED, path)
+        if self._policy.guards_settings and path.partition("/")[0].casefold() == IGNORE_FILE:
+            return Refusal("a job cannot change what later jobs receive", IGNORE_FILE)
+        return self.git and self.git.refusal(path, kind)
+
+    def is_reserved(self, path: str) -> bool:
+        """Returns whether a conflict copy must not have this path."""
+        is_active = self.git is not None and self.git.is_active(path)
+        return is_active or self._is_protected(path, is_directory=False)
+
+    def _is_protected(self, path: str, *, is_directory: bool) -> bool:
+        """Returns whether an entry is protected by its name or path.
+
+        The parents of a protected path must remain directories, or a symlink could redirect it.
+        """
+        key = os.fsencode(path.lower())
+        parts = key.split(b"/")
+        prefixes = itertools.accumulate(parts, lambda parent, name: parent + b"/" + name)
+        return (
+            not self._policy.protected_names.isdisjoint(parts)
+            or not self._baseline.protected.isdisjoint(prefixes)
+            or (not is_directory and key in self._protected_parents)
+        )
+
+    def completes_repository(self, path: str) -> bool:
+        """Returns whether a new entry needs another name, so that git does not use its parent."""
+        return bool(self.git and self.git.completes_repository(self._baseline.host_path(path)))
+
+
+def _is_own_directory(path: str, baseline: Baseline) -> bool:
+    key = os.fsencode(path)
+    version = baseline.written.get(key)
+    return version is not None and stat.S_ISDIR(version.mode) and key not in baseline.copied
