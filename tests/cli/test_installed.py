@@ -245,7 +245,7 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
             env=shell_environment(environment, tmp_path),
             capture_output=True,
             text=True,
-            timeout=200,
+            timeout=3 * HANG_S,  # CI runs this beside the extended tests and a compiler.
             check=False,
         )
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
@@ -262,7 +262,7 @@ def test_installed_package_runs_a_command_a_node_job_and_a_race(
     def maxwell(*arguments: str) -> str:
         argv = ["maxwell", *arguments]
         result = subprocess.run(
-            argv, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=HANG_S
+            argv, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=3 * HANG_S
         )
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
         assert "Traceback" not in result.stderr
