@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import json
 import math
+import threading
 import time
+from itertools import count
 from pathlib import Path
+from typing import Self
 
 from cluster.nodes import Member
 from support.program import await_true
@@ -27,6 +30,9 @@ HOT_C = 88
 class Sensors:
     """A sensor file for each of the nodes `a`, `b` and `c`.
 
+    The readings have a little noise. A node replaces a constant reading with an estimate from its
+    power, and could then overheat on its own.
+
     Attributes:
         options_of: the arguments for `maxwell up`, by node name.
     """
@@ -34,11 +40,22 @@ class Sensors:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.options_of: dict[str, tuple[str, ...]] = {}
-        for name in "abc":
-            sensor = json.dumps(str(self._set(name, NORMAL_C)))
+        self._celsius: dict[str, float] = dict.fromkeys("abc", NORMAL_C)
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._update)
+        for name in self._celsius:
+            sensor = json.dumps(str(self._write(name, NORMAL_C)))
             file = directory / f"{name}.toml"
             file.write_text(f'[node]\nbudget = "10 MJ"\n\n[heat]\nsensor = {sensor}\n')
             self.options_of[name] = (str(file),)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed.set()
+        self._thread.join()
 
     def overheat(self, name: str, *, seen_by: Member) -> None:
         """Raises a node's temperature until the cluster knows that it overheats."""
@@ -48,12 +65,19 @@ class Sensors:
             time.sleep(0.1)
             celsius = min(HOT_C, NORMAL_C + RISE_K_PER_S * (time.monotonic() - start))
             is_seen = seen_by.nodes()[name].heat in ("distress", "asleep")
-            self._set(name, max(celsius, UNRECOVERED_C) if is_seen else celsius)
+            self._celsius[name] = max(celsius, UNRECOVERED_C) if is_seen else celsius
             return is_seen
 
         await_true(f"node {name} overheats", has_overheated)
 
-    def _set(self, name: str, celsius: float) -> Path:
+    def _update(self) -> None:
+        ticks = count()
+        while not self._closed.wait(0.1):
+            noise_k = next(ticks) % 7 / 1_000
+            for name, celsius in self._celsius.items():
+                self._write(name, celsius + noise_k)
+
+    def _write(self, name: str, celsius: float) -> Path:
         draft = self._directory / f"{name}.draft"
         draft.write_text(f"{round(celsius * 1_000)}\n")
         return draft.replace(draft.with_suffix(".temperature"))

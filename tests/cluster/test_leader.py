@@ -90,8 +90,10 @@ def await_progress(generators: list[LoadGenerator]) -> None:
 @pytest.mark.parametrize("is_hot", [False, True])
 def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
     """Migration is triggered by a drain or by overheating."""
-    sensors = Sensors(tmp_path)
-    with replicated_cluster(tmp_path, sensors.options_of) as replicated:
+    with (
+        Sensors(tmp_path) as sensors,
+        replicated_cluster(tmp_path, sensors.options_of) as replicated,
+    ):
         a, b, _ = replicated.members
         with placing_on(b, replicated.members):
             busy = [
@@ -125,13 +127,18 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         )
         # Updates arrive in order, so a node that sees this one has recovered from the crash.
         set_draining(replicated.members, "b", on=is_hot)
+        # A rising price can move a job before the evacuation begins.
+        full_price = {
+            n for n in (*jobs, *busy) if "left overheated node b" not in a.client.process(n).why()
+        }
+        assert elsewhere <= full_price
         for name in (*jobs, *busy):
             a.client.process(name).kill()
         for job in jobs.values():
             job.check()
         discounts_ppm = {"c": DISCOUNT_PPM} if is_hot else {}
         homes = {"a": [*jobs, *busy]}
-        check_accounting(replicated.members, tmp_path, homes, discounts_ppm, elsewhere)
+        check_accounting(replicated.members, tmp_path, homes, discounts_ppm, full_price)
 
 
 def jobs_on_b(member: Member, names: list[str]) -> list[str]:

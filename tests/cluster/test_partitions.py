@@ -133,8 +133,7 @@ def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: P
 
 
 def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
-    sensors = Sensors(tmp_path)
-    with namespaced_cluster(tmp_path, sensors.options_of) as found:
+    with Sensors(tmp_path) as sensors, namespaced_cluster(tmp_path, sensors.options_of) as found:
         a, b, _ = found.members
         with placing_on(b, found.members):
             # The bid exceeds any heat surcharge. Throttled jobs could draw so little power that the
