@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 import stat
 from typing import TYPE_CHECKING
@@ -79,7 +78,7 @@ class PathFilter:
         """
         key = os.fsencode(path.lower())
         parts = key.split(b"/")
-        prefixes = itertools.accumulate(parts, lambda parent, name: parent + b"/" + name)
+        prefixes = (b"/".join(parts[: n + 1]) for n in range(len(parts)))
         return (
             not self._policy.protected_names.isdisjoint(parts)
             or not self._baseline.protected.isdisjoint(prefixes)
