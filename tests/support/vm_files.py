@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 import subprocess
+import tempfile
 from pathlib import Path
 
 import msgspec
 
+from maxwell.vm.disk.base_image import BaseIndex, write_base
 from maxwell.vm.files.stream import COMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.spec import AGENT_PATH
@@ -73,6 +76,30 @@ def change_set(*records: bytes, share: int = 0) -> bytes:
     return Record(Kind.SHARE, size=share).encode() + b"".join(records) + Record(Kind.END).encode()
 
 
+def base_of(shares) -> tuple[BaseIndex, bytes]:
+    """Returns the index and the content of the image that a guest would receive."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as scratch:
+        path = Path(scratch, "base")
+        return write_base(path, shares, (0, 0)), path.read_bytes()
+
+
+def started_transfer(shares, limit_bytes: int = LIMIT_BYTES) -> FileTransfer:
+    transfer = FileTransfer(shares, limit_bytes)
+    transfer.record_base(base_of(shares)[0])
+    return transfer
+
+
+def _copy_entries(source: Path, entries, target: Path) -> None:
+    target.mkdir(parents=True, exist_ok=True)
+    for key, version in entries.items():
+        path = os.fsdecode(key)
+        if stat.S_ISDIR(version.mode):
+            (target / path).mkdir(exist_ok=True)
+            (target / path).chmod(version.mode & 0o777)
+        else:
+            shutil.copy2(source / path, target / path, follow_symlinks=False)
+
+
 class Guest:
     """The real agent's file transfer, with the guest's files below `root` on the host."""
 
@@ -80,11 +107,28 @@ class Guest:
         self.shares = [msgspec.structs.replace(s, guest=f"{root}{s.guest}") for s in shares]
         self.cwd = Path(self.shares[0].guest)
         self.transfer = FileTransfer(self.shares, limit_bytes)
+        index, _ = base_of(self.shares)
+        self.transfer.record_base(index)
+        self._storage = write_tree(root / "storage", {"disk": None})
+        for number, entries in index.copied.items():
+            share = self.shares[number]
+            for target in (self._storage / f"base/{number}", Path(share.guest)):
+                _copy_entries(Path(share.host), entries, target)
+            (self._storage / f"disk/{number}").symlink_to(share.guest)
+        self._start_agent()
+
+    def _start_agent(self) -> None:
         self._agent = subprocess.Popen(
-            [AGENT_PATH, "files"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [AGENT_PATH, "files"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=self._storage
         )
         self._agent.stdin.writelines(self.transfer.outgoing())
         self.sync()
+
+    def recover(self, state: bytes) -> None:
+        """Replaces both sides as a recovery does, and applies one change set."""
+        self.close()
+        self.transfer = FileTransfer(self.shares, LIMIT_BYTES, state, is_recovery=True)
+        self._start_agent()
 
     def request_changes(self, until):
         """Yields the pieces of a change set until `until()` is true."""

@@ -15,7 +15,7 @@ from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.transfer import FileTransfer
-from support.vm_files import change_set, deleted, file, read_tree, write_tree
+from support.vm_files import change_set, deleted, file, read_tree, started_transfer, write_tree
 
 FILES = dict.fromkeys(["kept", "edited", "both", "removed", "d/b"], "old")
 MANIFEST = (
@@ -60,8 +60,7 @@ def archive(root):
 
 
 def test_checkpoint(home):
-    transfer = FileTransfer(plan_shares(home, (), {}), 1_000)
-    list(transfer.outgoing())
+    transfer = started_transfer(plan_shares(home, (), {}), 1_000)
     write_tree(home, {"both": "user"})
     transfer.feed(change_set(file("both", "job"), file("new", "job"), deleted("removed")))
     decode = msgspec.msgpack.Decoder(list[ReleasedBaseline]).decode

@@ -26,9 +26,9 @@ REQUESTS = {
     "PUT /machine-config": ({"vcpu_count": int, "mem_size_mib": int}, {}),
     "PUT /cpu-config": ({}, {"cpuid_modifiers": list}),
     "PUT /boot-source": ({"kernel_image_path": str}, {"initrd_path": str, "boot_args": str}),
-    "PUT /drives/root": (
+    "PUT /drives": (
         {"drive_id": str, "is_root_device": bool},
-        {"path_on_host": str, "is_read_only": bool},
+        {"path_on_host": str, "is_read_only": bool, "cache_type": str},
     ),
     "PUT /vsock": ({"guest_cid": int, "uds_path": str}, {}),
     "PUT /balloon": ({"amount_mib": int, "deflate_on_oom": bool}, {"free_page_reporting": bool}),
@@ -67,6 +67,9 @@ class FakeVm:
         self.generation = 0
 
     def handle(self, request, fields):
+        if request.startswith("PUT /drives/"):
+            request, _, drive_id = request.rpartition("/")
+            require(fields.get("drive_id", drive_id) == drive_id, "The id from the path differs")
         require(request in REQUESTS, "Invalid request method and/or path")
         required, optional = REQUESTS[request]
         for name, value in fields.items():
@@ -81,7 +84,9 @@ class FakeVm:
         )
         name = request.split("/", 1)[1].replace("/", "_").replace("-", "_")
         getattr(self, name, lambda **_: None)(**fields)
-        if not self.is_started:
+        if name == "drives":
+            self.config.setdefault(name, []).append(fields)
+        elif not self.is_started:
             self.config[name] = fields
 
     def machine_config(self, vcpu_count, **_):
@@ -100,7 +105,8 @@ class FakeVm:
         for path in filter(None, (kernel_image_path, initrd_path)):
             open(path, "rb").close()
 
-    def drives_root(self, path_on_host, is_read_only=False, **_):
+    def drives(self, path_on_host, is_read_only=False, cache_type="Unsafe", **_):
+        require(cache_type in {"Unsafe", "Writeback"}, "unknown variant")
         open(path_on_host, "rb" if is_read_only else "r+b").close()
 
     def vsock(self, uds_path, **_):
@@ -145,7 +151,8 @@ class FakeVm:
         with open(mem_backend["backend_path"], "rb") as memory:
             require(memory.seek(0, os.SEEK_END) == self.memory_bytes, "wrong memory size")
             require(os.pread(memory.fileno(), len(MARKER), MARKER_OFFSET) == MARKER, "bad memory")
-        self.drives_root(**self.config["drives_root"])
+        for drive in self.config["drives"]:
+            self.drives(**drive)
         self.vsock(**self.config["vsock"])
         self.is_doomed, self.is_started, self.has_reset_event = False, True, True
         if resume_vm:

@@ -71,7 +71,7 @@ def test_manifest_keeps_arguments_that_are_not_utf8(snapshot):
             "MX2105",
             "invalid list of files",
         ),
-        (lambda d: edit_manifest(d, version=2, machine=None), "MX2106", "has version 2"),
+        (lambda d: edit_manifest(d, version=3, machine=None), "MX2106", "has version 3"),
     ],
 )
 def test_damaged_snapshot_is_rejected_by_name(snapshot, damage, code, reason):

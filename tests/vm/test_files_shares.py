@@ -11,15 +11,14 @@ from maxwell.errors import ConfigError, VmError
 from maxwell.executor.confine import env_secret_masking
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.vm.files import share_tree
-from maxwell.vm.files.shares import plan_shares, share_bytes
-from maxwell.vm.files.transfer import FileTransfer
-from support.vm_files import write_tree
+from maxwell.vm.files.shares import plan_shares
+from support.vm_files import base_of, started_transfer, write_tree
 
 KEY = "sk-secret-0123456789abcdef"
 
 
 def outgoing(shares) -> bytes:
-    return b"".join(FileTransfer(shares, 0).outgoing())
+    return base_of(shares)[1] + b"".join(started_transfer(shares).outgoing())
 
 
 def test_trusted_and_private_directories_are_left_out(tmp_path, monkeypatch):
@@ -107,19 +106,3 @@ def test_entry_limit_also_applies_to_files_added_after_planning(tmp_path, monkey
     write_tree(tmp_path, dict.fromkeys("bcd", ""))
     with pytest.raises(VmError, match="limit of 3 files"):
         outgoing(shares)
-
-
-def test_memory_estimate_counts_whole_pages_and_each_directory_once(tmp_path):
-    data = write_tree(tmp_path / "data", dict.fromkeys("abcd", "x"))
-    size = share_bytes(plan_shares(tmp_path, [DirConfig(guest="/data", host=data)], {}))
-    assert 4 * 4096 < size < 8 * 4096
-
-
-def test_file_that_shrinks_while_it_is_read_is_skipped_with_a_warning(tmp_path):
-    (tmp_path / "log").write_bytes(bytes(300_000))
-    transfer = FileTransfer(plan_shares(tmp_path, (), {}), 0)
-    chunks = transfer.outgoing()
-    length = len(next(chunks))
-    os.truncate(tmp_path / "log", 0)
-    assert length + sum(map(len, chunks)) > 300_000
-    assert "changed while being read" in transfer.take_warnings()[0]

@@ -20,7 +20,16 @@ from maxwell.vm.files import change_applier
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
-from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
+from support.vm_files import (
+    change_set,
+    deleted,
+    directory,
+    file,
+    read_tree,
+    started_transfer,
+    symlink,
+    write_tree,
+)
 
 TREE = {"a": "old", "d": None, "d/b": "old"}
 
@@ -42,9 +51,7 @@ def outside(tmp_path):
 
 
 def start(work, *, limit_bytes=1_000, dirs=(), kept=()):
-    transfer = FileTransfer(plan_shares(work, dirs, {}, Confinement(kept=kept)), limit_bytes)
-    list(transfer.outgoing())
-    return transfer
+    return started_transfer(plan_shares(work, dirs, {}, Confinement(kept=kept)), limit_bytes)
 
 
 def rejection(transfer, stream) -> str:
@@ -295,14 +302,17 @@ def test_fuzzed_streams_stay_inside_the_directory(work, outside):
         path = "/".join(names)
         metadata = Record(Kind.METADATA, path, 0o700).encode()
         link = symlink(path, generator.choice([outside, outside / "b", ".git", ".."]))
-        return generator.choice([file(path, "new"), directory(path), deleted(path), metadata, link])
+        listing = Record(Kind.PENDING, path).encode() + Record(Kind.LISTED).encode()
+        changes = [file(path, "new"), directory(path), deleted(path), metadata, link]
+        return generator.choice(changes) + generator.choice([b"", listing])
 
     for _ in range(400):
         stream = bytearray().join(change_set(*(record() for _ in range(4))) for _ in range(3))
         for _ in range(generator.randrange(3)):
-            stream[generator.randrange(len(stream))] = generator.choice(b"\0\1\6\7\14./\xff")
-        with closing(FileTransfer(shares, 1_000)) as transfer, suppress(VmError):
-            list(transfer.outgoing())
+            stream[generator.randrange(len(stream))] = generator.choice(
+                b"\0\1\6\7\14\15\16\17\20./\xff"
+            )
+        with closing(started_transfer(shares, 1_000)) as transfer, suppress(VmError):
             size = generator.randint(1, 200)
             for offset in range(0, len(stream), size):
                 transfer.feed(bytes(stream[offset : offset + size]))

@@ -131,6 +131,31 @@ def test_only_the_nested_virtualisation_bits_are_cleared(template):
     assert changes == {("0x1", "0x0", 0, "ecx", 5, "0"), ("0x80000001", "0x0", 0, "ecx", 2, "0")}
 
 
+def test_template_restores_with_other_drives(machine, sandbox, tmp_path):
+    machine = msgspec.structs.replace(machine, disk_bytes=1 << 30)
+    first, second, snapshot = (tmp_path / name for name in ("first", "second", "snapshot"))
+    for directory, base_bytes in ((first, 1 << 30), (second, 4_096)):
+        directory.mkdir()
+        for name, size in (("disk", machine.disk_bytes), ("base", base_bytes)):
+            with (directory / name).open("wb") as file:
+                file.truncate(size)
+    snapshot.mkdir()
+    with Firecracker(machine, sandbox, "maxwell_probe=1") as monitor:
+        monitor.start(None, timeout(), first)
+        handshake(monitor)
+        monitor.save(snapshot, timeout())
+    with Firecracker(machine, sandbox) as monitor:
+        monitor.start(snapshot, timeout(), second)
+        handshake(monitor)
+        drives = Path(f"/proc/{monitor.process.pid}/root/vm")
+        assert (drives / "disk").samefile(second / "disk")
+        assert os.statvfs(drives / "base").f_flag & os.ST_RDONLY
+        assert resource.prlimit(monitor.process.pid, resource.RLIMIT_FSIZE)[0] == 1 << 30
+    if not IS_REAL:
+        config = json.loads(zlib.decompress((snapshot / "state").read_bytes()))
+        assert [x["cache_type"] for x in config["drives"] if not x["is_read_only"]] == ["Writeback"]
+
+
 def test_checkpoint_is_packed_and_can_be_deleted_after_a_restore(restore, template, tmp_path):
     snapshot = template
     for name in ("first", "second"):

@@ -43,7 +43,7 @@ def guest(tmp_path, monkeypatch):
     spec = SimpleNamespace(
         services=Services(),
         shares=(Share(host=str(tmp_path / "work"), guest="/work"),),
-        machine=SimpleNamespace(memory_mib=1),
+        machine=SimpleNamespace(memory_mib=1, disk_bytes=0),
     )
 
     def play(data):

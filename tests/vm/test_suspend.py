@@ -13,10 +13,12 @@ from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.executor.handle import SupervisorHandle
 from maxwell.vm import templates
 from maxwell.vm.channel import AgentChannel
+from maxwell.vm.disk.blank import create_disk
 from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.timeout import ActiveTimeout
 from support.program import HANG_S, await_true, children_of
+from support.vm_files import write_tree
 
 pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
 ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
@@ -70,6 +72,7 @@ def started(work, checkpoint=None, script=ECHO):
         gateway_address=None,
         network=None,
         sockets={},
+        disk=work.with_suffix(".disk"),
         checkpoint=checkpoint,
     )
     supervisor = SupervisorHandle(streams=(subprocess.PIPE, subprocess.PIPE, None))
@@ -111,6 +114,7 @@ def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):
 def test_snapshot_taken_with_nested_virtualisation_resumes_without_it(tmp_path, monkeypatch):
     spec = ProcessConfig(name="vm", account="vm", command=("true",), confine=True, vm=True)
     prepared = prepare_vm(spec, vcpus=1, cwd=str(tmp_path))
+    disk = write_tree(tmp_path / "disk", {"base": ""})
     old = tmp_path / "templates/old"
     old.parent.mkdir()
     with monkeypatch.context() as patch:
@@ -120,7 +124,8 @@ def test_snapshot_taken_with_nested_virtualisation_resumes_without_it(tmp_path, 
     assert prepared.machine.backend.cpu == "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand"
     with create_monitor(prepared.machine, prepared.sandbox) as monitor:
         timeout = ActiveTimeout(HANG_S, "resume")
-        monitor.start(old, timeout)
+        create_disk(disk / "disk", prepared.machine.disk_bytes, old)
+        monitor.start(old, timeout, disk)
         channel = AgentChannel(monitor)
         channel.wake(timeout)
         channel.wait_until_awake(timeout)
@@ -146,7 +151,8 @@ def test_failed_snapshot_leaves_the_vm_running_and_a_corrupt_one_is_rejected(tmp
 
 
 def test_memory_that_the_guest_returns_counts_as_erased(tmp_path):
-    script = "dd if=/dev/zero of=/tmp/x bs=1M count=200 2>&-; echo full; read x; rm /tmp/x; read x"
+    script = "dd if=/dev/zero of=/dev/shm/x bs=1M count=200 2>&-; echo full; read x"
+    script += "; rm /dev/shm/x; read x"
     with started(tmp_path, script=script) as vm:
         assert vm.supervisor.process.stdout.readline() == b"full\n"
 

@@ -1,4 +1,4 @@
-//! Loads the kernel modules and switches to the image, with a writable layer in memory on top.
+//! Loads the kernel modules and switches to the image, with a writable layer on the disk.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::kmod::{ModuleInitFlags, finit_module};
 use nix::mount::{MsFlags, mount};
 
-use crate::sys;
+use crate::{disk, sys};
 
 pub(crate) const RUNTIME: &str = "/run/maxwell";
 const HOSTNAME: &str = "maxwell";
@@ -29,11 +29,16 @@ pub(crate) fn prepare_guest() -> io::Result<()> {
         ("lib/maxwell_guest.py", fs::read("/lib/maxwell_guest.py")?),
     ];
     fs::remove_file("/init")?;
-    // The host's KVM probe boots without an image.
-    if env::var_os("maxwell_probe").is_none() {
+    mount_at("/storage", "tmpfs", "mode=700")?;
+    env::set_current_dir("/storage")?;
+    // Neither a recovery nor the host's KVM probe has an image.
+    if is_recovery() {
+        disk::mount_disk()?;
+    } else if env::var_os("maxwell_probe").is_none() {
         switch_to_image()?;
     }
     mount_system_directories()?;
+    disk::configure_kernel()?;
     for (name, content) in runtime {
         let path = Path::new(RUNTIME).join(name);
         fs::create_dir_all(path.parent().unwrap_or(&path))?;
@@ -45,22 +50,28 @@ pub(crate) fn prepare_guest() -> io::Result<()> {
     fs::create_dir_all("/etc")?;
     fs::write("/etc/hosts", format!("127.0.0.1 localhost {HOSTNAME}\n::1 localhost\n"))?;
     nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, 4096, FILES_MAX)?;
+    nix::unistd::sync();
     sys::enable_loopback()
 }
 
+/// Returns whether this VM only copies back the files on another VM's disk.
+pub(crate) fn is_recovery() -> bool {
+    env::var_os("maxwell_recovery").is_some()
+}
+
+/// Changes the root directory. The working directory stays outside the new root.
 fn switch_to_image() -> io::Result<()> {
-    wait_for("the root device", || fs::metadata("/dev/vda"))?;
-    fs::create_dir_all("/image")?;
-    mount(Some("/dev/vda"), "/image", Some("erofs"), MsFlags::MS_RDONLY, None::<&str>)
-        .map_err(|error| context("failed to mount the image", error.into()))?;
-    mount_at("/memory", "tmpfs", "size=100%,nr_inodes=0,mode=755")?;
-    fs::create_dir("/memory/upper")?;
-    fs::create_dir("/memory/work")?;
-    mount_at("/new", "overlay", "lowerdir=/image,upperdir=/memory/upper,workdir=/memory/work")?;
+    disk::mount_drive("/dev/vda", "image", "erofs", MsFlags::MS_RDONLY, "")?;
+    disk::mount_disk()?;
+    let upper = Path::new(disk::DISK).join("root");
+    fs::create_dir(&upper)?;
+    disk::mount_overlay(Path::new("image"), &upper, Path::new("/new"), MsFlags::empty())
+        .map_err(|error| context("failed to mount the root", error))?;
+    let storage = File::open(".")?;
     env::set_current_dir("/new")?;
     mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
     chroot(".")?;
-    env::set_current_dir("/")?;
+    nix::unistd::fchdir(storage)?;
     mount_at("/dev", "devtmpfs", "")
 }
 
@@ -81,6 +92,7 @@ fn load_modules() -> io::Result<()> {
 fn mount_system_directories() -> io::Result<()> {
     mount_at("/dev/pts", "devpts", "ptmxmode=666")?;
     mount_at("/dev/shm", "tmpfs", "size=100%,mode=1777")?;
+    mount_at(RUNTIME, "tmpfs", "mode=755")?;
     mount_at("/proc", "proc", "")?;
     mount_at("/sys", "sysfs", "")?;
     mount_at("/sys/fs/cgroup", "cgroup2", "")?;
@@ -114,6 +126,6 @@ pub(crate) fn wait_for<T>(device: &str, attempt: impl Fn() -> io::Result<T>) -> 
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "used with `map_err`")]
-fn context(subject: &str, error: io::Error) -> io::Error {
+pub(crate) fn context(subject: &str, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{subject}: {error}"))
 }

@@ -2,14 +2,17 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 
-use crate::command;
 use crate::files::Shares;
+use crate::{command, disk};
+
+const TRIM_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) struct FileWorker {
     requests: Sender<bool>,
@@ -29,7 +32,7 @@ impl FileWorker {
             let result = (|| {
                 let mut shares = Shares::receive(&stream)?;
                 announce(Ok(()));
-                for repeats_all in request_receiver {
+                while let Some(repeats_all) = next_request(&request_receiver) {
                     if repeats_all {
                         shares.mark_unsent();
                     }
@@ -56,5 +59,15 @@ impl FileWorker {
     /// Returns `Ok` once, when the shares are ready, and `Err` if a transfer fails.
     pub(crate) fn next_event(&self) -> Option<io::Result<()>> {
         self.events.try_recv().ok()
+    }
+}
+
+/// Waits for a request, and keeps the page cache small in the meantime.
+fn next_request(requests: &Receiver<bool>) -> Option<bool> {
+    loop {
+        match requests.recv_timeout(TRIM_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => disk::trim_cache(),
+            result => return result.ok(),
+        }
     }
 }

@@ -9,6 +9,7 @@ mod agent;
 mod boot;
 mod channel;
 mod command;
+mod disk;
 mod file_worker;
 mod files;
 mod frame;

@@ -2,10 +2,13 @@
 
 #![allow(unsafe_code)]
 
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -137,5 +140,20 @@ pub(crate) fn enable_loopback() -> io::Result<()> {
     match unsafe { libc::ioctl(handle.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Reads an extended attribute without following a symlink.
+pub(crate) fn attribute(path: &Path, name: &CStr) -> io::Result<Option<OsString>> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let mut value = [0_u8; 4096];
+    // SAFETY: both strings are terminated, and the pointer and length describe the array.
+    let length = unsafe {
+        libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len())
+    };
+    match nix::errno::Errno::result(length) {
+        Ok(length) => Ok(Some(OsStr::from_bytes(&value[..length.unsigned_abs()]).into())),
+        Err(nix::errno::Errno::ENODATA | nix::errno::Errno::EOPNOTSUPP) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }

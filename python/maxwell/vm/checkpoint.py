@@ -2,6 +2,9 @@
 
 A snapshot is a flat, private directory. `manifest.json` lists the other files with their digests.
 It is written last, so a directory without it is incomplete.
+
+A checkpoint also has links to its VM's drives. They have no digests, so that the cost of a pause
+does not depend on their size.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
-from maxwell.vm.spec import GuestCommand, Machine
+from maxwell.vm.spec import DRIVES, GuestCommand, Machine
 from maxwell.vm.storage import file_digest
 
 if TYPE_CHECKING:
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
 
     from maxwell.vm.spec import Backend
 
-VERSION: Final = 1
+VERSION: Final = 2
 """Covers the manifest, the session file, the virtual hardware and the agent protocol."""
 MANIFEST: Final = "manifest.json"
 SESSION: Final = "session"
@@ -50,6 +53,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     files: dict[str, SnapshotFile]
     command: GuestCommand
     """The command as it was started; empty in a template."""
+    drives: dict[str, int] = {}
+    """The size of each drive, including its holes."""
 
     @property
     def size_bytes(self) -> int:
@@ -68,10 +73,17 @@ def write_manifest(directory: Path, machine: Machine, command: GuestCommand) -> 
         OSError: a file could not be written.
     """
     files: dict[str, SnapshotFile] = {}
+    drives: dict[str, int] = {}
     for path in sorted(directory.iterdir()):
+        if path.name in DRIVES:
+            drives[path.name] = path.stat().st_size
+            sync_path(path)
+            continue
         files[path.name] = SnapshotFile(path.stat().st_size, file_digest(path))
         sync_path(path, drop_cache=bool(command.argv))
-    manifest = Manifest(version=VERSION, machine=machine, files=files, command=command)
+    manifest = Manifest(
+        version=VERSION, machine=machine, files=files, command=command, drives=drives
+    )
     draft = directory / f"{MANIFEST}.draft"
     draft.write_bytes(encode_json(manifest))
     sync_path(draft)
@@ -102,7 +114,9 @@ def read_manifest(directory: Path) -> Manifest:
         raise corrupt_snapshot(directory, f"{MANIFEST}: {error.strerror}") from error
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise corrupt_snapshot(directory, f"{MANIFEST}: {error}") from error
-    if not manifest.files or not all(map(_FILE_NAME.fullmatch, manifest.files)):
+    if not manifest.files or not all(
+        map(_FILE_NAME.fullmatch, [*manifest.files, *manifest.drives])
+    ):
         raise corrupt_snapshot(directory, f"{MANIFEST} has an invalid list of files")
     return manifest
 
@@ -118,6 +132,9 @@ def verify_snapshot(directory: Path, digest: Callable[[Path], str] = file_digest
         VmError: MX2105 or MX2106, as `read_manifest`.
     """
     manifest = read_manifest(directory)
+    for name, size_bytes in manifest.drives.items():
+        if not (directory / name).is_file() or (directory / name).stat().st_size != size_bytes:
+            raise corrupt_snapshot(directory, f"the file {name} is missing or has the wrong size")
     for name, expected in manifest.files.items():
         path = directory / name
         try:

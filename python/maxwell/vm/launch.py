@@ -18,13 +18,14 @@ from maxwell.gateway.bypass_detection import gateway_variables, retained_keys
 from maxwell.units import format_bytes
 from maxwell.util.write_back.git.active_paths import GIT_VARIABLES
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
-from maxwell.vm.files.shares import plan_shares, share_bytes
+from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.images.boot_files import boot_files
 from maxwell.vm.images.process import process_variables, resolve_process
 from maxwell.vm.images.store import resolve_image
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.monitors.selection import backend_for_checkpoint, select_backend
 from maxwell.vm.spec import GUEST_RUNTIME, GuestCommand, Launch, Machine, RunnerSpec, Services
+from maxwell.vm.storage import vm_directory
 from maxwell.vm.templates import ensure_template
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
     from maxwell.vm.spec import Backend, Progress
 
 KERNEL_MIB: Final = 128
-"""Guest memory for the kernel and the agent, and for files that grow before the VM starts."""
+"""Guest memory for the kernel and the agent."""
 MONITOR_MIB: Final = 384
 """Host memory for the runner, its stream buffers, the monitor and its translated code."""
 VCPUS_MAX: Final = 32
@@ -92,12 +93,13 @@ def prepare_vm(
     shares = plan_shares(
         cwd, spec.dirs, os.environ, Confinement(env_files=spec.env_files), patterns=spec.exclude
     )
-    memory_mib = guest_memory_mib(spec.memory_max_bytes + share_bytes(shares))
+    memory_mib = guest_memory_mib(spec.memory_max_bytes)
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
     image = resolve_image(spec.image, progress)
     resolve_process(image, spec.command, spec.user)  # Fails before a template is built.
-    machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), progress)
+    disk_bytes = spec.disk_max_bytes >> 20 << 20
+    machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), disk_bytes, progress)
     template = ensure_template(machine, sandbox, progress)
     excluded = tuple(path for share in shares for path in share.excluded)
     return PreparedVm(machine, image, str(template), sandbox, excluded)
@@ -122,12 +124,17 @@ def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
     pin_image(str(image.path), checkpoint)
     # The guest's clock was calibrated on the machine that booted it.
     backend = msgspec.structs.replace(backend, tsc_khz=saved.backend.tsc_khz)
-    machine = _machine(backend, image, saved.memory_mib, saved.vcpus, None)
+    machine = _machine(backend, image, saved.memory_mib, saved.vcpus, saved.disk_bytes, None)
     return PreparedVm(machine, image, "", checked_bubblewrap())
 
 
 def _machine(
-    backend: Backend, image: Image, memory_mib: int, vcpus: int, progress: Progress | None
+    backend: Backend,
+    image: Image,
+    memory_mib: int,
+    vcpus: int,
+    disk_bytes: int,
+    progress: Progress | None,
 ) -> Machine:
     boot = boot_files(progress)
     return Machine(
@@ -139,6 +146,7 @@ def _machine(
         image_digest=image.digest,
         memory_mib=memory_mib,
         vcpus=vcpus,
+        disk_bytes=disk_bytes,
     )
 
 
@@ -163,6 +171,7 @@ def wrap(
     gateway_address: GatewayAddress | None,
     network: NetworkPolicy | None,
     sockets: Mapping[str, str],
+    disk: Path | None = None,
     checkpoint: Path | None = None,
 ) -> VmLaunch:
     """Returns the runner for a command. The arguments are those of `Confinement.wrap`.
@@ -215,6 +224,8 @@ def wrap(
         command=command,
         shares=shares,
         services=services,
+        disk=str((disk or vm_directory() / "disks" / os.urandom(8).hex()).absolute()),
+        base_cache=str(vm_directory() / "directories"),
         warnings=process.warnings,
         template=prepared.template,
         checkpoint="" if checkpoint is None else str(checkpoint.absolute()),

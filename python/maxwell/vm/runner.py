@@ -34,6 +34,7 @@ from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
 from maxwell.executor.exit_status import orphan_warning
 from maxwell.executor.supervisor_protocol import PACKET_BYTES_MAX, decode, encode
 from maxwell.vm import checkpoint
+from maxwell.vm.disk.directory import link_drives, prepare_disk
 from maxwell.vm.images.usage import hold_image, pin_image
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
@@ -128,7 +129,8 @@ class Runner:
             state = msgspec.convert(json.loads(data), SessionState, str_keys=True)
         # A template can be evicted between preparation and start.
         exists = snapshot.name and (snapshot / checkpoint.MANIFEST).exists()
-        self._monitor.start(snapshot if exists else None, timeout)
+        source = snapshot if exists else None
+        self._monitor.start(source, timeout, prepare_disk(spec, source))
         session = self._session = Session(self._monitor, spec, self._command, state)
         if spec.checkpoint:
             # The command stays frozen until WAKE, so it can never run twice from this state.
@@ -322,6 +324,8 @@ class Runner:
         )
         pin_image(self._spec.machine.root, directory)
         self._monitor.save(directory, timeout)
+        if self._spec.machine.disk_bytes:
+            link_drives(Path(self._spec.disk), directory)
         return checkpoint.write_manifest(directory, self._spec.machine, self._command).size_bytes
 
     def _become_placeholder(self, launch: Launch) -> NoReturn:

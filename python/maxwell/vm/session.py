@@ -7,6 +7,7 @@ import select
 import socket
 import struct
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -14,6 +15,8 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.vm import protocol
 from maxwell.vm.channel import AgentChannel
+from maxwell.vm.disk.base_image import read_index
+from maxwell.vm.disk.directory import content_bytes_max, save_baselines
 from maxwell.vm.endpoints import Connection, Files, StandardInput, StandardOutput, output_mode
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.protocol import (
@@ -28,6 +31,7 @@ from maxwell.vm.protocol import (
     protocol_error,
 )
 from maxwell.vm.services import CONNECTIONS_MAX, ServiceConnector
+from maxwell.vm.spec import BASE
 from maxwell.vm.streams import Endpoint, Streams, StreamState
 
 if TYPE_CHECKING:
@@ -83,14 +87,20 @@ class Session:
         self.state: Final = state
         self.channel: Final = AgentChannel(monitor, state.deferred)
         self._streams = Streams(self.channel.send)
-        # The guest's files are in its memory, so no honest change set is larger than that.
-        self.transfer: Final = FileTransfer(spec.shares, spec.machine.memory_mib << 20, state.files)
+        self._disk = Path(spec.disk) if spec.machine.disk_bytes else None
+        self._saved_state = b""
+        # A guest without a disk has its files in memory.
+        limit_bytes = content_bytes_max(self._disk) if self._disk else spec.machine.memory_mib << 20
+        self.transfer: Final = FileTransfer(spec.shares, limit_bytes, state.files)
         self._syncs_due = self.transfer.completed
         self.is_stopped = False
         self.write_failure = ""
 
     def start(self) -> None:
         """Sends the command and its files. The agent starts it once it has received them."""
+        if self._disk is not None:
+            self.transfer.record_base(read_index(self._disk / BASE))
+        self._save_baselines()
         command, send = self._command, self.channel.send
         entries = [(Kind.ARGUMENT, argument) for argument in command.argv]
         entries += [(Kind.VARIABLE, f"{name}={value}") for name, value in command.environ.items()]
@@ -120,6 +130,8 @@ class Session:
             inherited: the descriptor of each open connection, if this process wrote the checkpoint.
         """
         self.state.needs_all_files |= inherited is None
+        with suppress(OSError):  # The checkpoint has been used up, so the VM must continue.
+            self._save_baselines()
         for number, state in self.state.streams.items():
             endpoint = Endpoint()
             if number == STDIN:
@@ -162,6 +174,7 @@ class Session:
     def sync_files(self) -> None:
         """Asks the guest for the files that have changed."""
         self._syncs_due += 1
+        self.transfer.expect_changes()
         self.channel.send(Kind.SYNC, self.state.needs_all_files)
         self.state.needs_all_files, self.write_failure = False, ""
 
@@ -200,14 +213,24 @@ class Session:
                 self._handle(frame)
         if process.console_fd in ready:
             process.read_console()
+        completed = self.transfer.completed
         self._streams.serve(
             {None, *(descriptor for descriptor, events in ready.items() if events & _READABLE)},
             {None, *(descriptor for descriptor, events in ready.items() if events & _WRITABLE)},
             may_read=channel.has_room,
         )
+        if self.transfer.completed > completed:
+            # With older baselines, a recovery saves more files under conflict names.
+            with suppress(OSError):
+                self._save_baselines()
         if failure := self.transfer.take_failure():
             self.state.needs_all_files, self.write_failure = True, failure
         return ready.keys() & set(others)
+
+    def _save_baselines(self) -> None:
+        if self._disk is not None and (state := self.transfer.state()) != self._saved_state:
+            save_baselines(self._disk, state)
+            self._saved_state = state
 
     def _handle(self, frame: Frame) -> None:
         state = self.state
@@ -245,5 +268,5 @@ class Session:
 
     def _on_files_error(self, error: VmError) -> None:
         if self.state.start_errno is None:
-            raise VmError(error.message, code="MX2107", hint="run from a smaller directory")
+            raise VmError(error.message, code="MX2107", hint="check the free disk space")
         self.state.files_error = self.state.files_error or error.message

@@ -11,6 +11,14 @@ import msgspec
 AGENT_PATH: Final = Path(__file__).with_name("bin") / "maxwell-vm-agent"
 GUEST_RUNTIME: Final = "/run/maxwell"
 """The guest directory that holds `bin/maxwell`, `lib/maxwell_guest.py` and the API sockets."""
+DISK: Final = "disk"
+"""The drive that stores everything that the guest writes."""
+BASE: Final = "base"
+"""The read-only drive with the shares."""
+DRIVES: Final = (DISK, BASE)
+"""The drives' file names in a disk directory or checkpoint, in the order of their devices."""
+BASE_BYTES_MAX: Final = 32 << 30
+"""The size that a template's guest assumes for the base. It never reads beyond the real one."""
 
 Accelerator = Literal["kvm", "tcg"]
 Progress = Callable[[str], None]
@@ -60,6 +68,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     image_digest: str
     memory_mib: int
     vcpus: int
+    disk_bytes: int = 0
+    """The size of the disk. The KVM test and version 1 snapshots have 0, and neither drive."""
 
 
 class Share(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +123,9 @@ class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
     command: GuestCommand
     shares: tuple[Share, ...]
     services: Services
+    disk: str = ""
+    """The directory for the drives. The runner creates it, but never deletes it."""
+    base_cache: str = ""
     template: str = ""
     """The snapshot to start from; empty boots the kernel."""
     checkpoint: str = ""

@@ -17,6 +17,7 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.vm.channel import AgentChannel
 from maxwell.vm.checkpoint import MANIFEST, VERSION, encode_json, verify_snapshot, write_manifest
+from maxwell.vm.disk.blank import template_disk
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.spec import GuestCommand
@@ -97,9 +98,9 @@ def _build(path: Path, machine: Machine, sandbox: Sequence[str]) -> None:
         shutil.rmtree(stale, ignore_errors=True)
     try:
         draft.mkdir(mode=0o700)
-        with create_monitor(machine, sandbox) as monitor:
+        with template_disk(draft, machine) as disk, create_monitor(machine, sandbox) as monitor:
             timeout = ActiveTimeout(BOOT_TIMEOUT_S, "boot")
-            monitor.start(None, timeout)
+            monitor.start(None, timeout, disk)
             channel = AgentChannel(monitor)
             channel.wake(timeout)
             channel.wait_until_awake(timeout)

@@ -26,18 +26,21 @@ pub(super) enum Kind {
     Metadata,
     Deleted,
     Failed,
+    Pending,
+    Listed,
+    Sent,
+    Ignored,
 }
 
-const HOST_KINDS: [Kind; 9] = [
+const HOST_KINDS: [Kind; 8] = [
     Kind::End,
     Kind::Share,
     Kind::ReadOnlyShare,
     Kind::Alias,
-    Kind::Directory,
-    Kind::File,
-    Kind::Symlink,
     Kind::Replaced,
     Kind::Excluded,
+    Kind::Sent,
+    Kind::Ignored,
 ];
 
 pub(super) struct Record<'a> {
@@ -51,17 +54,6 @@ pub(super) struct Record<'a> {
 impl<'a> Record<'a> {
     pub(super) fn new(kind: Kind, path: &'a [u8]) -> Self {
         Self { kind, mode: 0, mtime_ns: 0, size: 0, path }
-    }
-
-    /// Returns a record with a file's mode, modification time and size.
-    pub(super) fn describe(kind: Kind, path: &'a [u8], metadata: &Metadata) -> Self {
-        Self {
-            kind,
-            mode: mode(metadata),
-            mtime_ns: mtime_ns(metadata),
-            size: metadata.len(),
-            path,
-        }
     }
 
     /// Reads a record from the host, storing its path in `path`.
@@ -88,7 +80,7 @@ impl<'a> Record<'a> {
     }
 }
 
-pub(super) fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     input.read_exact(&mut bytes)?;
     Ok(bytes)
@@ -106,9 +98,25 @@ pub(super) fn ctime_ns(metadata: &Metadata) -> i64 {
     metadata.ctime().saturating_mul(NANOSECONDS).saturating_add(metadata.ctime_nsec())
 }
 
-/// Returns how many of the `remaining` bytes fit in a buffer.
-pub(super) fn chunk_size(remaining: u64, capacity: usize) -> usize {
-    usize::try_from(remaining).map_or(capacity, |remaining| remaining.min(capacity))
+/// Writes exactly `size` bytes. Returns their checksum, or the error that made them invalid.
+pub(super) fn copy_content(
+    mut file: impl Read,
+    size: u64,
+    buffer: &mut [u8],
+    output: &mut impl Write,
+) -> io::Result<io::Result<u64>> {
+    let mut checksum = DefaultHasher::new();
+    let mut result = Ok(());
+    let mut remaining = size;
+    while remaining > 0 {
+        let count = usize::try_from(remaining).unwrap_or(usize::MAX).min(buffer.len());
+        let chunk = &mut buffer[..count];
+        result = result.and_then(|()| file.read_exact(chunk));
+        checksum.write(chunk);
+        output.write_all(chunk)?;
+        remaining -= count as u64;
+    }
+    Ok(result.map(|()| checksum.finish()))
 }
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {

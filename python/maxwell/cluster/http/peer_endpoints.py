@@ -172,8 +172,8 @@ class PeerHandlers:
 
     async def checkpoint_file(self, request: Request) -> Response:
         """Streams a file of a checkpoint that this node is sending."""
-        path = self._member.vms.sender.file(request.path_params["id"], request.path_params["file"])
-        return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
+        data = self._member.vms.sender.read(request.path_params["id"], request.path_params["file"])
+        return ClosingStreamingResponse(data, _FILE_TYPE, lambda: None)
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining this node."""

@@ -13,6 +13,7 @@ from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.baseline import Fingerprint, is_bytecode_cache
+from maxwell.vm.files.pending import PendingFiles
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
 from maxwell.vm.files.write_policy import admit
@@ -26,9 +27,9 @@ if TYPE_CHECKING:
 
 WRITTEN_MAX: Final = 2 * ENTRIES_MAX
 """Limit on the entries that a guest has created or changed and not deleted."""
-RECORDS_MAX: Final = 2 * WRITTEN_MAX
-"""Limit on the records of one change set, in which each of those entries may be renamed."""
-PATH_BYTES_MAX: Final = 24 << 20
+RECORDS_MAX: Final = 3 * WRITTEN_MAX
+"""Limit on the records of one change set, which may announce and rename each of those entries."""
+PATH_BYTES_MAX: Final = 48 << 20
 """Limit on the total length of their paths, which the host keeps in memory: 125 bytes each."""
 
 
@@ -38,6 +39,8 @@ class ChangeApplier:
     def __init__(self, writers: dict[int, WriteBack], limit_bytes: int) -> None:
         self.completed = 0
         self.failure = ""
+        self.pending = PendingFiles()
+        self._prefix = ""
         self._writers = writers
         self._limit_bytes = limit_bytes
         self._writer: WriteBack | None = None
@@ -47,6 +50,8 @@ class ChangeApplier:
         self._bytes = 0
 
     def handle(self, record: Record, target: bytes) -> None:
+        if not self._records:
+            self.pending = PendingFiles()
         self._check_limits(record)
         writer = self._writer
         if record.kind == Kind.END:
@@ -55,16 +60,27 @@ class ChangeApplier:
             if record.size not in self._writers:
                 raise invalid_stream("changes to a directory that is not writable")
             self._writer = self._writers[record.size]
+            self._prefix = f"{self._writer.root}/" if record.size else ""
+        elif record.kind == Kind.LISTED:
+            self.pending.is_listed = True
         elif writer is None:
             raise invalid_stream("a file that belongs to no directory")
+        elif record.kind == Kind.PENDING:
+            self.pending.add(self._prefix + record.path)
         elif record.kind == Kind.FAILED:
             reason = os.strerror(record.size)
             if record.size == errno.EFBIG:
                 reason = f"over the limit of {size_text(self._limit_bytes)}"
+            elif record.size == errno.EIO:
+                reason = "the VM's disk failed; the host's disk may be full"
             self._failures.add(record.path or ".", OSError(record.size, reason))
-        elif admit(writer, record):
+        elif not admit(writer, record):
+            self.pending.discard(self._prefix + record.path)
+        else:
             with self._collect_failure(record):
                 self._apply(writer, record, target)
+                if self._file is None:
+                    self.pending.discard(self._prefix + record.path)
 
     def write_content(self, data: memoryview) -> None:
         if self._file is not None:
@@ -77,6 +93,7 @@ class ChangeApplier:
             writer, record, file = self._file
             with self._collect_failure(record):
                 writer.put_file(record.path, file, record.mode, record.mtime_ns)
+                self.pending.discard(self._prefix + record.path)
         self.discard_file()
 
     def discard_file(self) -> None:

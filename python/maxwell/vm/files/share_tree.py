@@ -26,20 +26,12 @@ ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 _MATCHING_NS_MAX: Final = 2_000_000_000
 _MATCHING_NS_PER_ENTRY: Final = 200_000
 """Limits on the CPU time for patterns. A node lists a tenant's directory without billing it."""
-_PAGE_BYTES: Final = 4_096
-_ENTRY_BYTES: Final = 1_536
-"""Guest memory for an inode, a directory entry and the agent's record of them."""
 
 
 class SizeCounter:
-    """Adds up the entries of all shares.
-
-    Attributes:
-        memory_bytes: the guest memory that the entries need.
-    """
+    """Adds up the entries of all shares."""
 
     def __init__(self) -> None:
-        self.memory_bytes = 0
         self.bytes = 0
         self.entries = 0
 
@@ -47,7 +39,6 @@ class SizeCounter:
         size = 0 if stat.S_ISDIR(entry.status.st_mode) else entry.status.st_size
         self.bytes += size
         self.entries += 1
-        self.memory_bytes += _ENTRY_BYTES + size + -size % _PAGE_BYTES
 
 
 def walk_share(

@@ -20,7 +20,7 @@ from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import check_directories, check_working_directory
 from maxwell.util.archive.ignore_rules import IgnoreRules, patterns_below
 from maxwell.util.cache_dir import cache_dir
-from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, originals, walk_share
+from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, walk_share
 from maxwell.vm.spec import Share
 from maxwell.vm.storage import vm_directory
 
@@ -83,19 +83,6 @@ def plan_shares(
             if ".." not in name.parts and not any(map(name.is_relative_to, shares)):
                 shares[name] = msgspec.structs.replace(share, guest=str(name))
     return tuple(shares.values())
-
-
-def share_bytes(shares: Sequence[Share]) -> int:
-    """Returns the guest memory that the copies of the shares need.
-
-    Raises:
-        VmError: MX2107 if the directories are too large or cannot be read.
-    """
-    counter = SizeCounter()
-    for index in originals(shares).values():
-        for _ in walk_share(shares[index], counter):
-            pass
-    return counter.memory_bytes
 
 
 class _Layout:

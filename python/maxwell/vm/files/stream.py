@@ -1,4 +1,4 @@
-"""The format in which files travel between the host and the guest agent.
+"""The format in which the host describes the shares, and the guest agent sends their changes.
 
 A stream is a sequence of records that ends with `END`. A record is a `HEADER`, a path and, for some
 kinds, `size` bytes of payload. Paths are relative to the share of the latest `SHARE` record, and a
@@ -50,10 +50,20 @@ class Kind(IntEnum):
     DELETED = 11
     FAILED = 12
     """An entry that the guest cannot send. `size` is the error number."""
+    PENDING = 13
+    """A file or symlink that this change set will deliver."""
+    LISTED = 14
+    """Follows the last `PENDING` record."""
+    SENT = 15
+    """From the host in a recovery: a path that an earlier change set has changed."""
+    IGNORED = 16
+    """From the host: a directory to exclude, as `/PATH`, or as `NAME` at any depth."""
 
 
 _GUEST_KINDS: Final = {
-    kind.value: kind for kind in set(Kind) - {Kind.READ_ONLY_SHARE, Kind.ALIAS, Kind.REPLACED}
+    kind.value: kind
+    for kind in set(Kind)
+    - {Kind.READ_ONLY_SHARE, Kind.ALIAS, Kind.REPLACED, Kind.SENT, Kind.IGNORED}
 }
 
 
@@ -113,7 +123,7 @@ class ChangeParser:
             if length > PATH_BYTES_MAX:
                 raise invalid_stream(f"a path of {length:,} bytes")
             path = os.fsdecode((yield from self._read(length)))
-            if path or kind not in {Kind.END, Kind.SHARE, Kind.FAILED}:
+            if path or kind not in {Kind.END, Kind.SHARE, Kind.FAILED, Kind.LISTED}:
                 _check_path(path)
             target = b""
             if kind == Kind.SYMLINK:

@@ -1,4 +1,4 @@
-"""Copies shares into a guest and applies the change sets that it sends back."""
+"""Describes the shares to a guest and applies the change sets that it sends back."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from maxwell.errors import VmError
 from maxwell.util.write_back.baseline import Baseline
 from maxwell.util.write_back.report import NOT_COPIED, Report
 from maxwell.vm.files.change_applier import ChangeApplier
-from maxwell.vm.files.copy_in import CHUNK_BYTES, encode_shares
+from maxwell.vm.files.copy_in import encode_shares
 from maxwell.vm.files.share_tree import originals
 from maxwell.vm.files.stream import ChangeParser
 from maxwell.vm.files.write_policy import share_writer
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from maxwell.util.write_back.writer import WriteBack
+    from maxwell.vm.disk.base_image import BaseIndex
+    from maxwell.vm.files.pending import Missing
     from maxwell.vm.spec import Share
 
 
@@ -32,13 +34,19 @@ class FileTransfer:
             change sets together may occupy twice as much.
         state: the result of `state()` when resuming a checkpoint. The shares must be in the same
             order, but may be copies at other host paths that preserve modification times.
+        is_recovery: whether a new guest repeats all changes, of which `state` may lack some.
 
     Raises:
         VmError: MX2105 if the state is invalid.
     """
 
     def __init__(
-        self, shares: Sequence[Share], limit_bytes: int, state: bytes | None = None
+        self,
+        shares: Sequence[Share],
+        limit_bytes: int,
+        state: bytes | None = None,
+        *,
+        is_recovery: bool = False,
     ) -> None:
         self._shares = shares
         self._limit_bytes = limit_bytes
@@ -47,12 +55,21 @@ class FileTransfer:
         ]
         if state:
             self._baselines = _decode_state(state, shares)
+        # A recovery names the paths that the guest has changed, so this precedes the adjustments.
+        self._repeated = [
+            x.written.keys() | x.absent if is_recovery else () for x in self._baselines
+        ]
+        for share, baseline in zip(shares, self._baselines, strict=True):
+            if is_recovery:
+                _prepare_recovery(baseline, share)
+            baseline.resume(share.host)
         self._report = Report()
         writers: dict[int, WriteBack] = {}
         for index in originals(shares).values():
             share, baseline = shares[index], self._baselines[index]
             if not share.read_only:
-                writers[index] = share_writer(share, baseline, self._report)
+                writer = writers[index] = share_writer(share, baseline, self._report)
+                writer.policy = writer.policy._replace(reuses_conflict_copies=is_recovery)
         self._applier = ChangeApplier(writers, limit_bytes)
         self._parser = ChangeParser(self._applier)
         self._error: VmError | None = None
@@ -62,24 +79,24 @@ class FileTransfer:
         """The number of change sets that this object has received completely."""
         return self._applier.completed
 
+    def record_base(self, index: BaseIndex) -> None:
+        """Takes the baselines of a new guest from its base."""
+        for number, copied in index.copied.items():
+            self._baselines[number].copied = copied
+        for path, _, reason in index.skipped:
+            self._report.add(NOT_COPIED, reason, os.fsdecode(path))
+
     def outgoing(self) -> Iterator[bytes]:
-        """Yields the stream for the guest in chunks of at most 64 KiB.
+        """Yields the stream for a new guest."""
+        return encode_shares(self._shares, self._baselines, self._repeated, self._limit_bytes)
 
-        Raises:
-            VmError: MX2107 if a directory cannot be read or is too large.
-        """
+    def expect_changes(self) -> None:
+        """Notes that a change set has been requested, whose files are not known yet."""
+        self._applier.pending.is_listed = False
 
-        def skip(path: str, error: OSError) -> None:
-            self._report.add(NOT_COPIED, str(error.strerror), path)
-
-        buffer = bytearray()
-        for piece in encode_shares(self._shares, self._baselines, self._limit_bytes, skip):
-            buffer += piece
-            while len(buffer) >= CHUNK_BYTES:
-                yield bytes(buffer[:CHUNK_BYTES])
-                del buffer[:CHUNK_BYTES]
-        if buffer:
-            yield bytes(buffer)
+    def missing(self) -> Missing:
+        """Returns the files that the current or last change set has not delivered."""
+        return self._applier.pending.missing()
 
     def feed(self, data: bytes) -> None:
         """Applies the next bytes from the guest.
@@ -118,6 +135,13 @@ class FileTransfer:
         self._applier.discard_file()
 
 
+def _prepare_recovery(baseline: Baseline, share: Share) -> None:
+    # A result may be missing because of a power failure, rather than because the user deleted it.
+    baseline.absent |= baseline.written.keys() - baseline.copied.keys()
+    if baseline.root != os.fsencode(share.host):
+        baseline.absent |= baseline.copied.keys()
+
+
 def _decode_state(state: bytes, shares: Sequence[Share]) -> list[Baseline]:
     try:
         baselines = msgspec.msgpack.decode(state, type=list[Baseline])
@@ -125,8 +149,6 @@ def _decode_state(state: bytes, shares: Sequence[Share]) -> list[Baseline]:
         problem = str(error)
     else:
         if len(baselines) == len(shares):
-            for share, baseline in zip(shares, baselines, strict=True):
-                baseline.resume(share.host)
             return baselines
         problem = f"it has {len(baselines)} directories, but the job has {len(shares)}"
     raise VmError(

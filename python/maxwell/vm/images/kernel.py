@@ -128,6 +128,8 @@ def _extract(
     tree = source if source is not None and not packages else staging / "tree"
     kernel_package.unpack_packages(packages, tree)
     contents = {"vmlinux": kernel_package.read_kernel(tree, staging)}
+    # Debian's cloud kernel has these built in, so they do not select another cached kernel.
+    modules = [*modules, *(x for x in ("crc32c_generic", "ext4") if any(tree.rglob(f"{x}.ko*")))]
     for index, (name, code) in enumerate(
         kernel_package.read_modules(tree, modules, staging).items()
     ):

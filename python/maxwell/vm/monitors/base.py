@@ -48,8 +48,13 @@ class Monitor(ABC):
         self._resources = ExitStack()
 
     @abstractmethod
-    def start(self, snapshot: Path | None, timeout: ActiveTimeout) -> None:
-        """Boots the kernel, or restores a snapshot, whose directory may be deleted afterwards."""
+    def start(
+        self, snapshot: Path | None, timeout: ActiveTimeout, disk: Path | None = None
+    ) -> None:
+        """Boots the kernel, or restores a snapshot, whose directory may be deleted afterwards.
+
+        `disk` is the directory with the drives, if the machine has any.
+        """
 
     @abstractmethod
     def connect(self, timeout: ActiveTimeout) -> socket.socket:

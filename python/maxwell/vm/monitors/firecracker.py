@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import resource
 import tempfile
-from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
@@ -19,18 +16,27 @@ from maxwell.vm.monitors.firecracker_api import (
     RequestRejectedError,
     connect_vsock,
 )
-from maxwell.vm.monitors.process import INITRAMFS, KERNEL, ROOT, MonitorProcess
+from maxwell.vm.monitors.process import (
+    BASE_DRIVE,
+    DISK_DRIVE,
+    INITRAMFS,
+    KERNEL,
+    ROOT,
+    MonitorProcess,
+    drive_mounts,
+)
 
 if TYPE_CHECKING:
     import socket
+    from pathlib import Path
     from typing import BinaryIO
 
     from maxwell.vm.timeout import ActiveTimeout
 
 AGENT_PORT: Final = 52
-VERSION_MIN: Final = (1, 8)
-"""The first version with ACPI, which the guest kernel needs to find its devices."""
-_FREE_PAGE_REPORTING_VERSION: Final = (1, 14)
+VERSION_MIN: Final = (1, 15)
+"""The oldest version with upstream support. Before 1.11, the seccomp filter kills a process that
+was frozen during a timed wait, and free-page reporting needs 1.14."""
 _NESTING_BITS: Final = {0x1: 5, 0x8000_0001: 2}
 """The CPUID leaves and ECX bits of VMX and SVM, without which KVM refuses nested virtualisation.
 Firecracker rejects a leaf that the host lacks, but both vendors have both of these."""
@@ -55,19 +61,22 @@ class Firecracker(Monitor):
     _channel: socket.socket | None = None
     _is_paused = False
 
-    def start(self, snapshot: Path | None, timeout: ActiveTimeout) -> None:
+    def start(
+        self, snapshot: Path | None, timeout: ActiveTimeout, disk: Path | None = None
+    ) -> None:
         version = self._machine.backend.version
-        self._version = tuple(map(int, version.split(".")))
-        if self._version < VERSION_MIN:
+        if tuple(map(int, version.split("."))) < VERSION_MIN:
             raise VmError(
                 f"Firecracker {version} is too old",
                 code="MX2101",
                 hint=f"install version {'.'.join(map(str, VERSION_MIN))} or later",
             )
         self._was_booted = snapshot is None
+        # The image's directory may be read-only, and /tmp may be in RAM.
+        self._scratch = disk or (snapshot.parent if snapshot else None)
         self._state_file, self._memory_file = self._temporary_file(), self._temporary_file()
         inherited = [self._state_file, self._memory_file]
-        mounts, memory = ["--tmpfs", SOCKET_DIRECTORY], _SAVED_MEMORY
+        mounts, memory = ["--tmpfs", SOCKET_DIRECTORY, *drive_mounts(disk)], _SAVED_MEMORY
         if snapshot is not None:
             mounts += ["--ro-bind", str(snapshot / _STATE), _SAVED_STATE]
             if firecracker_memory.is_packed(snapshot):
@@ -89,9 +98,7 @@ class Firecracker(Monitor):
             )
 
     def _temporary_file(self) -> BinaryIO:
-        # The system's temporary directory may be in RAM.
-        directory = Path(self._machine.root).parent
-        return self._resources.enter_context(tempfile.TemporaryFile(buffering=0, dir=directory))
+        return self._resources.enter_context(tempfile.TemporaryFile(buffering=0, dir=self._scratch))
 
     def _launch(self, mounts: list[str], inherited: list[BinaryIO], timeout: ActiveTimeout) -> None:
         self.process = MonitorProcess(
@@ -105,11 +112,8 @@ class Firecracker(Monitor):
         self.api = ApiClient(self.process, timeout)
         self._resources.callback(self.api.close)
         self._resources.callback(self._disconnect)
-        # A guest that escapes into the monitor must not be able to fill the disk.
-        assert self.process.pid is not None
-        limit_bytes = max(self._machine.memory_mib << 20, _STATE_BYTES_MAX)
-        with suppress(OSError):  # The process has exited, or already has a lower limit.
-            resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE, (limit_bytes, limit_bytes))
+        sizes = (self._machine.memory_mib << 20, self._machine.disk_bytes, _STATE_BYTES_MAX)
+        self.process.limit_file_size(max(sizes))
 
     def _boot(self, timeout: ActiveTimeout) -> None:
         machine, put = self._machine, self.api.put
@@ -124,17 +128,20 @@ class Firecracker(Monitor):
             initrd_path=INITRAMFS,
             boot_args=f"{self._kernel_arguments} reboot=k i8042.noaux i8042.nokbd maxwell_vsock=1",
         )
-        put(
-            "/drives/root",
-            timeout,
-            drive_id="root",
-            path_on_host=ROOT,
-            is_root_device=False,
-            is_read_only=True,
-        )
+        drives = {"disk": DISK_DRIVE, "base": BASE_DRIVE} if machine.disk_bytes else {}
+        for name, path in {"root": ROOT, **drives}.items():
+            put(
+                f"/drives/{name}",
+                timeout,
+                drive_id=name,
+                path_on_host=path,
+                is_root_device=False,
+                is_read_only=path != DISK_DRIVE,
+                # The default, Unsafe, ignores the guest's flushes.
+                cache_type="Writeback" if path == DISK_DRIVE else "Unsafe",
+            )
         put("/vsock", timeout, guest_cid=3, uds_path=VSOCK_SOCKET)
-        if self._version >= _FREE_PAGE_REPORTING_VERSION:
-            put("/balloon", timeout, amount_mib=0, deflate_on_oom=True, free_page_reporting=True)
+        put("/balloon", timeout, amount_mib=0, deflate_on_oom=True, free_page_reporting=True)
         put("/actions", timeout, action_type="InstanceStart")
 
     def connect(self, timeout: ActiveTimeout) -> socket.socket:

@@ -1,6 +1,7 @@
 """Runs a monitor in a bubblewrap sandbox and watches its console.
 
-A guest that escapes into its monitor finds no network, no writable host file and no other process.
+A guest that escapes into its monitor finds no network and no other process, and can write only to
+its own disk.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import resource
 import select
 import signal
 import subprocess
@@ -19,6 +21,7 @@ from maxwell.errors import VmError
 from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.util.syscalls import pidfd_open, pidfd_send_signal
 from maxwell.vm.protocol import printable
+from maxwell.vm.spec import BASE, DISK
 from maxwell.vm.timeout import STEP_S
 
 if TYPE_CHECKING:
@@ -30,6 +33,8 @@ if TYPE_CHECKING:
 KERNEL: Final = "/vm/kernel"
 INITRAMFS: Final = "/vm/initramfs"
 ROOT: Final = "/vm/root"
+DISK_DRIVE: Final = "/vm/disk"
+BASE_DRIVE: Final = "/vm/base"
 """Paths in the sandbox. They are the same on every node, because snapshots may record them."""
 CONSOLE_BYTES_MAX: Final = 256 << 10
 """The console carries only kernel errors. An out-of-memory report takes about 3 KiB."""
@@ -99,6 +104,12 @@ class MonitorProcess:
         self._console = self._process.stdout
         self.console_fd: Final = self._console.fileno()
         os.set_blocking(self.console_fd, False)
+
+    def limit_file_size(self, limit_bytes: int) -> None:
+        """Keeps a guest that escapes into the monitor from filling the host's disk."""
+        if self.pid is not None:
+            with suppress(OSError):  # The process has exited, or already has a lower limit.
+                resource.prlimit(self.pid, resource.RLIMIT_FSIZE, (limit_bytes, limit_bytes))
 
     def wait_for(
         self, timeout: ActiveTimeout, interest: tuple[int, int] | None, step_s: float = STEP_S
@@ -174,6 +185,13 @@ class MonitorProcess:
         if self._pidfd is not None:
             os.close(self._pidfd)
             self._pidfd = None
+
+
+def drive_mounts(disk: Path | None) -> list[str]:
+    """Returns the bubblewrap options for the drives in a disk directory."""
+    if disk is None:
+        return []
+    return ["--bind", str(disk / DISK), DISK_DRIVE, "--ro-bind", str(disk / BASE), BASE_DRIVE]
 
 
 def _mounts(machine: Machine) -> list[str]:

@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.monitors.base import Monitor
-from maxwell.vm.monitors.process import INITRAMFS, KERNEL, ROOT, MonitorProcess
+from maxwell.vm.monitors.process import (
+    BASE_DRIVE,
+    DISK_DRIVE,
+    INITRAMFS,
+    KERNEL,
+    ROOT,
+    MonitorProcess,
+    drive_mounts,
+)
 from maxwell.vm.protocol import printable
 
 if TYPE_CHECKING:
@@ -32,6 +40,16 @@ _REPLY_BYTES_MAX: Final = 1 << 20
 _PIPE_BYTES: Final = 1 << 20
 _STATUS_INTERVAL_S: Final = 0.005
 _DEVICE_STATE_BYTES_MAX: Final = 64 << 20
+_VERSION_2_HARDWARE: Final = (
+    # KVM runs this timer in a kernel thread outside the job's cgroup.
+    "-M", "pit=off",
+    # By default, QEMU pauses the VM when the host's disk is full.
+    "-drive", f"if=none,id=disk,format=raw,file={DISK_DRIVE},file.locking=off,"
+    "cache=writeback,discard=unmap,werror=report",
+    "-device", "virtio-blk-device,drive=disk",
+    "-drive", f"if=none,id=base,format=raw,readonly=on,file={BASE_DRIVE},file.locking=off",
+    "-device", "virtio-blk-device,drive=base",
+)  # fmt: skip
 
 
 def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
@@ -62,15 +80,18 @@ def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
         "-device", "virtserialport,chardev=agent,name=maxwell",
         "-device", "virtio-balloon-device,free-page-reporting=on",
         "-serial", "stdio",
+        *(_VERSION_2_HARDWARE if machine.disk_bytes else ()),
     ]  # fmt: skip
 
 
 class Qemu(Monitor):
     """Runs a VM in QEMU. Its sockets are inherited, so it has no writable directory."""
 
-    def start(self, snapshot: Path | None, timeout: ActiveTimeout) -> None:
+    def start(
+        self, snapshot: Path | None, timeout: ActiveTimeout, disk: Path | None = None
+    ) -> None:
         arguments = machine_arguments(self._machine, self._kernel_arguments)
-        mounts: list[str] = []
+        mounts = drive_mounts(disk)
         self._replies = b""
         with ExitStack() as inherited:
             self._agent, agent = socket.socketpair()
@@ -88,7 +109,7 @@ class Qemu(Monitor):
             ]
             if snapshot is not None and int(self._machine.backend.version.split(".")[0]) >= 9:
                 # QEMU 9 deprecates passing a regular file as a descriptor.
-                mounts = ["--ro-bind", str(snapshot / _STATE), f"/vm/{_STATE}"]
+                mounts += ["--ro-bind", str(snapshot / _STATE), f"/vm/{_STATE}"]
                 arguments += ["-incoming", f"file:/vm/{_STATE}"]
             elif snapshot is not None:
                 pass_fds.append(inherited.enter_context((snapshot / _STATE).open("rb")).fileno())
@@ -98,6 +119,8 @@ class Qemu(Monitor):
             )
         self._resources.callback(self.process.close)
         self._call("qmp_capabilities", timeout)
+        if disk is not None:
+            self.process.limit_file_size(self._machine.disk_bytes)
         if snapshot is not None:
             while self._call("query-status", timeout)["status"] == "inmigrate":
                 self.process.wait_for(timeout, None, _STATUS_INTERVAL_S)

@@ -20,6 +20,7 @@ from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
 from maxwell.vm.checkpoint import MANIFEST, read_manifest
+from maxwell.vm.disk.sparse import pack
 from maxwell.vm.storage import file_digest
 
 if TYPE_CHECKING:
@@ -28,7 +29,9 @@ if TYPE_CHECKING:
 
 PARTIAL_SUFFIX: Final = ".part"
 FILES_MAX: Final = 32
-"""A checkpoint has about five files."""
+"""A checkpoint has about seven files."""
+_DRIVE_BYTES_MAX: Final = 1 << 40
+"""The largest `disk_max`."""
 _ID: Final = re.compile(r"[0-9a-f]{16}\.[0-9]{1,20}\.[0-9a-f]{16}")
 _FILE_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 
@@ -39,6 +42,8 @@ class CheckpointFile(msgspec.Struct, frozen=True):
     name: str
     size_bytes: int
     digest: str
+    unpacked_bytes: int = 0
+    """The size of a drive. It is sent packed, and the other fields describe that form."""
 
 
 def id_prefix(job_id: str, fence: int) -> str:
@@ -58,12 +63,22 @@ def shutdown_id(pid: int) -> str:
 
 def list_files(directory: Path) -> list[CheckpointFile]:
     """Returns a checkpoint's files, with the digests from its manifest for the peer to verify."""
-    files = read_manifest(directory).files
+    snapshot = read_manifest(directory)
+    files = snapshot.files
     manifest = directory / MANIFEST
     return [
         *(CheckpointFile(name, file.size_bytes, file.digest) for name, file in files.items()),
+        *(_describe_drive(directory / name, size) for name, size in snapshot.drives.items()),
         CheckpointFile(MANIFEST, manifest.stat().st_size, file_digest(manifest)),
     ]
+
+
+def _describe_drive(path: Path, unpacked_bytes: int) -> CheckpointFile:
+    hasher, size_bytes = hashlib.sha256(), 0
+    for record in pack(path):
+        hasher.update(record)
+        size_bytes += len(record)
+    return CheckpointFile(path.name, size_bytes, f"sha256:{hasher.hexdigest()}", unpacked_bytes)
 
 
 def check_listing(checkpoint_id: str, files: Sequence[CheckpointFile], bytes_max: int) -> None:
@@ -78,6 +93,8 @@ def check_listing(checkpoint_id: str, files: Sequence[CheckpointFile], bytes_max
         problem = "invalid or repeated file names"
     elif total_bytes > bytes_max or any(file.size_bytes < 0 for file in files):
         problem = f"a size of {total_bytes:,} bytes (maximum {size_text(bytes_max)})"
+    elif not all(0 <= file.unpacked_bytes <= _DRIVE_BYTES_MAX for file in files):
+        problem = "a drive of an invalid size"
     else:
         return
     raise VmError(f"the checkpoint has {problem}", code="MX2105")

@@ -14,6 +14,7 @@ from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.workdir_transfer import FREE_BYTES_MIN
 from maxwell.errors import NodeError
 from maxwell.util.user_file_io import size_text
+from maxwell.vm.disk.sparse import Unpacker
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,9 +45,18 @@ def require_space(directory: Path, size_bytes: int) -> None:
 
 
 async def download(
-    relay: Relay, node: str, path: str, target: Path, *, size_bytes: int, digest: str
+    relay: Relay,
+    node: str,
+    path: str,
+    target: Path,
+    *,
+    size_bytes: int,
+    digest: str,
+    unpacked_bytes: int = 0,
 ) -> None:
     """Writes a peer's response to a new private file. The caller deletes it on failure.
+
+    If `unpacked_bytes` is not 0, the response is a packed sparse file of that size.
 
     Raises:
         NodeError: MX2031 if the peer stalls or is too slow, MX2032 if the content is wrong.
@@ -56,16 +66,19 @@ async def download(
 
     def write(file: BinaryIO, chunk: bytes) -> None:
         hasher.update(chunk)
-        if chunk.count(0) == len(chunk):  # Unused guest memory becomes a hole.
+        if unpacked_bytes:
+            unpacker.feed(chunk)
+        elif chunk.count(0) == len(chunk):  # Unused guest memory becomes a hole.
             file.seek(len(chunk), os.SEEK_CUR)
         else:
             file.write(chunk)
 
     def finish(file: BinaryIO) -> None:
-        file.truncate()
+        unpacker.finish() if unpacked_bytes else file.truncate()
         os.fsync(file.fileno())
 
     with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:  # noqa: ASYNC230
+        unpacker = Unpacker(file, unpacked_bytes)
         try:
             async with asyncio.timeout(transfer_timeout_s(size_bytes)):
                 _, chunks = await relay.stream(node, path)

@@ -21,7 +21,7 @@ from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import NodeError
 from maxwell.vm.images.usage import pin_image
-from maxwell.vm.spec import Backend
+from maxwell.vm.spec import DRIVES, Backend
 
 if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
@@ -37,7 +37,7 @@ ABANDONED_S: Final = 30.0
 TRANSFERS_MAX: Final = 1_000
 """Equal to the number of jobs that a node can run."""
 OVERHEAD_BYTES_MAX: Final = 4 * FILE_BYTES_MAX
-"""Guest memory beyond `memory_max`: the copied directory, room for its changes, and the kernel."""
+"""Guest memory beyond `memory_max`: the kernel, and the files of a VM that has no disk."""
 
 
 class VmTransfer(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,7 +113,9 @@ class VmReceiver:
         image = await self._images.fetch(request.image, [request.source])
         await member.files.fetch(digests_of(row), [request.source])
         if request.files:
-            await self._download(request, row.vm.memory_max_bytes + OVERHEAD_BYTES_MAX)
+            drive_bytes = sum(x.unpacked_bytes for x in request.files if x.name in DRIVES)
+            bytes_max = row.vm.memory_max_bytes + drive_bytes + OVERHEAD_BYTES_MAX
+            await self._download(request, bytes_max)
             pin_image(image.path, self._store.path(request.checkpoint_id))
 
     async def _download(self, request: VmTransfer, bytes_max: int) -> None:
@@ -130,6 +132,7 @@ class VmReceiver:
                     partial / file.name,
                     size_bytes=file.size_bytes,
                     digest=file.digest,
+                    unpacked_bytes=file.unpacked_bytes,
                 )
             await asyncio.to_thread(store.add, checkpoint_id, partial)
         except Exception:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from http import HTTPStatus
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.cluster.jobs.file_transfer import BLOCK_BYTES, read_blocks
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.vms.backends import backend_for
 from maxwell.cluster.jobs.vms.checkpoint_store import list_files, new_id
@@ -19,9 +21,13 @@ from maxwell.cluster.jobs.vms.images import local_image
 from maxwell.cluster.jobs.vms.receiver import POLL_S, TRANSFERS_PATH, VmTransfer
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.vm.disk.sparse import RECORD_BYTES, pack
 from maxwell.vm.images.usage import pin_image
+from maxwell.vm.spec import DRIVES
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.jobs.vms.checkpoint_store import CheckpointStore
@@ -43,12 +49,12 @@ class VmSender:
         self._outgoing: dict[str, dict[str, Path]] = {}
         """The files of each checkpoint in transit, by checkpoint ID and file name."""
 
-    def file(self, checkpoint_id: str, name: str) -> Path:
-        """Returns a file of a checkpoint in transit, or raises MX2032."""
+    def read(self, checkpoint_id: str, name: str) -> AsyncIterator[bytes]:
+        """Streams a file of a checkpoint in transit, or raises MX2032."""
         path = self._outgoing.get(checkpoint_id, {}).get(name)
         if path is None:
             raise NodeError("checkpoint not found on this node", code="MX2032")
-        return path
+        return _read_packed(path) if name in DRIVES else read_blocks(path)
 
     async def send(self, row: JobRow, target: str) -> None:
         """Suspends a VM and stores its checkpoint on `target` and on this node.
@@ -100,3 +106,9 @@ class VmSender:
             raise NodeError(
                 f"the transfer timed out after {timeout_s:.0f} s", code=UNREACHABLE
             ) from error
+
+
+async def _read_packed(path: Path) -> AsyncIterator[bytes]:
+    records, count = pack(path), max(1, BLOCK_BYTES // RECORD_BYTES)
+    while block := await asyncio.to_thread(b"".join, islice(records, count)):
+        yield block

@@ -1,0 +1,153 @@
+"""Copies back the files on the disk of a VM that has ended.
+
+The host must not parse a file system that a guest has written, so a new VM mounts it. That VM runs
+only the agent, and is trusted no more than the first.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.executor.confine.probe import checked_bubblewrap
+from maxwell.vm.channel import AgentChannel
+from maxwell.vm.disk.directory import content_bytes_max, load_shares
+from maxwell.vm.endpoints import Files
+from maxwell.vm.files.transfer import FileTransfer
+from maxwell.vm.images.boot_files import boot_files
+from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
+from maxwell.vm.monitors.factory import create_monitor
+from maxwell.vm.monitors.selection import select_backend
+from maxwell.vm.protocol import FILES, Kind, printable
+from maxwell.vm.spec import DISK, Machine
+from maxwell.vm.streams import Streams, StreamState
+from maxwell.vm.timeout import STEP_S, ActiveTimeout
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.vm.files.pending import Missing
+    from maxwell.vm.monitors.base import Monitor
+    from maxwell.vm.spec import Progress, Share
+
+_MEMORY_MIB: Final = 512
+"""The agent needs about 500 bytes for each changed entry."""
+_BYTES_PER_S_MIN: Final = 4 << 20
+"""The slowest copy of full drives that does not time out."""
+
+
+class Recovery(NamedTuple):
+    """The result of `recover`."""
+
+    warnings: list[str]
+    failure: str
+    """Why some changes are still missing; empty if all have arrived."""
+    missing: Missing
+
+
+def recover(
+    directory: Path,
+    *,
+    target: str | None = None,
+    emulate: bool = False,
+    progress: Progress | None = None,
+) -> Recovery:
+    """Applies all changes on a disk to the host. Files that have arrived before are no conflicts.
+
+    Args:
+        directory: a disk directory. A checkpoint that shares its disk must not resume afterwards.
+        target: an existing directory to use instead of the VM's working directory.
+        emulate: whether to avoid KVM.
+        progress: receives a description of each slow step.
+
+    Raises:
+        VmError: MX2105 if the directory is corrupt or in use; MX2100 if the VM does not start.
+    """
+    with ExitStack() as stack:
+        try:
+            lock = os.open(directory, os.O_RDONLY)
+            stack.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            shares, state = load_shares(directory)
+            limit_bytes = content_bytes_max(directory)
+        except BlockingIOError as error:
+            raise _unusable(directory, "it is in use", "wait until its VM has ended") from error
+        except (OSError, ValueError) as error:
+            raise _unusable(directory, str(error), "run the job again") from error
+        if target is not None:
+            shares = _moved(shares, os.path.realpath(target))
+        transfer = FileTransfer(shares, limit_bytes, state, is_recovery=True)
+        stack.enter_context(closing(transfer))
+        machine = _machine(directory, progress, emulate=emulate)
+        monitor = create_monitor(machine, checked_bubblewrap(), "maxwell_recovery=1")
+        timeout = ActiveTimeout(BOOT_TIMEOUT_S + limit_bytes // _BYTES_PER_S_MIN, "copy its files")
+        stack.enter_context(monitor).start(None, timeout, directory.absolute())
+        try:
+            _copy_back(monitor, transfer, timeout)
+            failure = transfer.take_failure()
+        except VmError as error:
+            failure = error.message
+        return Recovery(transfer.take_warnings(), failure, transfer.missing())
+
+
+def _moved(shares: list[Share], target: str) -> list[Share]:
+    """Gives the working directory, and the paths that are protected in it, another host path."""
+    first = shares[0]
+
+    def move(path: str) -> str:
+        return os.path.join(target, os.path.relpath(path, first.host))
+
+    excluded = tuple(map(move, first.excluded))
+    replaced = tuple((move(path), content) for path, content in first.replaced)
+    moved = msgspec.structs.replace(first, host=target, excluded=excluded, replaced=replaced)
+    if target != first.host and any(share.host == target for share in shares):
+        raise VmError(
+            f"cannot recover the working directory into {target}, which the VM also used",
+            code="MX2107",
+            hint="choose a new directory",
+        )
+    return [moved if share.host == first.host else share for share in shares]
+
+
+def _machine(directory: Path, progress: Progress | None, *, emulate: bool) -> Machine:
+    boot = boot_files(progress)
+    return Machine(
+        backend=select_backend(emulate=emulate, progress=progress),
+        kernel=str(boot.kernel),
+        initramfs=str(boot.initramfs),
+        boot_digest=boot.digest,
+        root=str(boot.initramfs),  # Any file serves as the unused image.
+        image_digest="",
+        memory_mib=_MEMORY_MIB,
+        vcpus=1,
+        disk_bytes=(directory / DISK).stat().st_size,
+    )
+
+
+def _copy_back(monitor: Monitor, transfer: FileTransfer, timeout: ActiveTimeout) -> None:
+    def fail(error: VmError) -> NoReturn:
+        raise error
+
+    channel = AgentChannel(monitor)
+    channel.wake(timeout)
+    channel.wait_until_awake(timeout)
+    streams = Streams(channel.send)
+    streams.add(FILES, Files(transfer, transfer.outgoing(), fail), StreamState())
+    channel.send(Kind.SYNC)
+    while not transfer.completed:
+        is_busy = any(streams.interests(may_read=channel.has_room))
+        monitor.process.wait_for(timeout, channel.interest(), 0 if is_busy else STEP_S)
+        for frame in channel.exchange():
+            if frame.kind is Kind.FILES_FAILED:
+                raise VmError(f"failed to copy files out of the VM: {printable(frame.payload)}")
+            streams.receive(frame)
+        streams.serve({None}, {None}, may_read=channel.has_room)
+
+
+def _unusable(directory: Path, reason: str, hint: str) -> VmError:
+    return VmError(f"cannot recover the disk in {directory}: {reason}", code="MX2105", hint=hint)
