@@ -7,16 +7,19 @@ import shutil
 import stat
 import subprocess
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.disk.base_image import BaseIndex, write_base
 from maxwell.vm.files.stream import COMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.spec import AGENT_PATH
 
 LIMIT_BYTES = 1 << 20
+NAMES = ("a", "b", "c", "µ \n", os.fsdecode(b"\xff\xfe"), "n" * 255)
 
 
 def write_tree(root: Path, files: dict[str, str | None]) -> Path:
@@ -54,6 +57,36 @@ def snapshot(root: Path) -> dict[str, tuple]:
             details = (os.readlink(path),)
         found[str(path.relative_to(root))] = (stat.filemode(status.st_mode), *details)
     return found
+
+
+def mutate(root: Path, generator, count: int) -> None:
+    """Makes random changes of every kind."""
+    for _ in range(count):
+        entries = sorted(root.rglob("*"))
+        files = [path for path in entries if path.is_file() and not path.is_symlink()]
+        directories = [path for path in entries if path.is_dir() and not path.is_symlink()]
+        path = generator.choice([root, *directories]) / generator.choice(NAMES)
+        action = generator.randrange(10)
+        if action < 6:
+            remove_tree(path)
+        if action < 2:
+            path.write_bytes(generator.randbytes(generator.choice([0, 5, 5, 70_000])))
+        elif action < 4:
+            path.mkdir(generator.choice([0o755, 0o700]))
+        elif action == 4:
+            path.symlink_to(generator.choice([*NAMES, "/nonexistent"]))
+        elif action == 6 and entries:
+            with suppress(OSError):
+                generator.choice(entries).rename(path)
+        elif action == 7 and files:
+            generator.choice(files + directories).chmod(generator.choice([0o700, 0o755]))
+        elif action == 8 and files:
+            os.utime(generator.choice(files), ns=(0, generator.randrange(-(10**17), 2 * 10**18)))
+        elif action == 9 and files:
+            path = generator.choice(files)
+            status = path.stat()
+            path.write_bytes(generator.randbytes(status.st_size))
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def file(path: str, text: str, mode: int = 0o644) -> bytes:
@@ -139,6 +172,13 @@ class Guest:
             assert data, "the agent has exited"
             yield data
 
+    def read_changes(self) -> bytes:
+        """Returns a change set without applying it."""
+        data = bytearray()
+        for piece in self.request_changes(until=lambda: data.endswith(Record(Kind.END).encode())):
+            data += piece
+        return bytes(data)
+
     def sync(self) -> int:
         """Applies a change set and returns its length."""
         length, before = 0, self.transfer.completed
@@ -155,4 +195,5 @@ class Guest:
 
     def close(self) -> None:
         self.transfer.close()
-        self._agent.communicate()
+        if self._agent.returncode is None:
+            self._agent.communicate()

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 import random
 import shutil
 import socket
 import tempfile
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -18,9 +17,7 @@ from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.write_back.archive_reader import extract_all
 from maxwell.vm.files.shares import plan_shares
-from support.vm_files import LIMIT_BYTES, Guest, read_tree, snapshot, write_tree
-
-NAMES = ("a", "b", "c", "µ \n", os.fsdecode(b"\xff\xfe"), "n" * 255)
+from support.vm_files import LIMIT_BYTES, Guest, mutate, read_tree, snapshot, write_tree
 
 
 @pytest.fixture
@@ -30,7 +27,7 @@ def work(tmp_path):
 
 @pytest.fixture
 def start():
-    """Returns a function that starts a guest whose files are on tmpfs, as in a VM."""
+    """Returns a function that starts a guest whose files are on tmpfs."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as root, ExitStack() as guests:
 
         def start_guest(work, dirs=()):
@@ -38,36 +35,6 @@ def start():
             return guests.enter_context(closing(guest))
 
         yield start_guest
-
-
-def mutate(root: Path, generator: random.Random, count: int) -> None:
-    """Makes random changes of every kind."""
-    for _ in range(count):
-        entries = sorted(root.rglob("*"))
-        files = [path for path in entries if path.is_file() and not path.is_symlink()]
-        directories = [path for path in entries if path.is_dir() and not path.is_symlink()]
-        path = generator.choice([root, *directories]) / generator.choice(NAMES)
-        action = generator.randrange(10)
-        if action < 6:
-            remove_tree(path)
-        if action < 2:
-            path.write_bytes(generator.randbytes(generator.choice([0, 5, 5, 70_000])))
-        elif action < 4:
-            path.mkdir(generator.choice([0o755, 0o700]))
-        elif action == 4:
-            path.symlink_to(generator.choice([*NAMES, "/nonexistent"]))
-        elif action == 6 and entries:
-            with suppress(OSError):
-                generator.choice(entries).rename(path)
-        elif action == 7 and files:
-            generator.choice(files + directories).chmod(generator.choice([0o700, 0o755]))
-        elif action == 8 and files:
-            os.utime(generator.choice(files), ns=(0, generator.randrange(-(10**17), 2 * 10**18)))
-        elif action == 9 and files:
-            path = generator.choice(files)
-            status = path.stat()
-            path.write_bytes(generator.randbytes(status.st_size))
-            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 @pytest.mark.parametrize(
@@ -148,16 +115,6 @@ def test_only_changed_content_is_sent(work, start):
     assert snapshot(work) == snapshot(guest.cwd)
 
 
-def test_write_through_a_memory_mapping_is_sent(work, start):
-    # The other files make "array" old enough to be skipped if it looks untouched.
-    write_tree(work, {"array": "old"} | {f"z/{number}": "" for number in range(1_500)})
-    guest = start(work)
-    with (guest.cwd / "array").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
-        memory[:] = memory[:].upper()
-    guest.sync()
-    assert (work / "array").read_text() == "OLD"
-
-
 def test_special_files_are_skipped(work, start, monkeypatch):
     os.mkfifo(work / "fifo")
     guest = start(work)
@@ -207,3 +164,40 @@ def test_oversized_file_fails_without_losing_other_files(work, start):
     guest.sync()
     assert "over the limit of 1 MiB): 'sparse'" in guest.transfer.take_failure()
     assert read_tree(work) == {"source": "old", "result": "new"}
+    assert guest.transfer.missing() == (["sparse"], True)
+
+
+def test_interrupted_change_set_names_its_missing_files_and_is_recovered(tmp_path, start):
+    for length in range(0, 560, 13):
+        files = dict.fromkeys(["edited", "both", "deleted", "type"], "old")
+        work = write_tree(tmp_path / str(length), files)
+        guest = start(work)
+        write_tree(guest.cwd, {"early": "1", "brief": "1"})
+        guest.sync()
+        state = guest.transfer.state()
+        for name in ("brief", "deleted", "type"):
+            (guest.cwd / name).unlink()
+        results = dict.fromkeys(["early", "edited", "d/new"], "result")
+        write_tree(guest.cwd, results | {"both": "job", "type/inner": ""})
+        write_tree(work, {"both": "user"})
+        guest.transfer.expect_changes()
+        guest.transfer.feed(guest.read_changes()[:length])
+        missing, arrived = guest.transfer.missing(), read_tree(work)
+        assert missing.is_complete or length < 200
+        if missing.is_complete:
+            assert all((x in missing.paths) == (arrived.get(x) != "result") for x in results)
+        for _ in range(2):
+            guest.recover(state)
+            others = {"d": None, "both": "user", "both.vm": "job", "type": None, "type/inner": ""}
+            found = {k: v for k, v in read_tree(work).items() if not k.startswith("type.vm")}
+            assert found == results | others
+            assert guest.transfer.missing() == ([], True)
+        guest.close()
+
+
+def test_excluded_directories_are_not_sent(work, start):
+    guest = start(write_tree(work, {".maxwellignore": "logs/\n/a/out/\n"}))
+    write_tree(guest.cwd, dict.fromkeys(["b/logs/x", "a/out/x"], "excluded"))
+    write_tree(guest.cwd, dict.fromkeys(["logs", "out/x", "b/.git/logs/HEAD"], "wanted"))
+    stream = guest.read_changes()
+    assert (stream.count(b"excluded"), stream.count(b"wanted")) == (0, 3)

@@ -2,88 +2,22 @@
 
 import os
 import resource
-import subprocess
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.executor.handle import SupervisorHandle
 from maxwell.vm import templates
 from maxwell.vm.channel import AgentChannel
 from maxwell.vm.disk.blank import create_disk
-from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
+from maxwell.vm.launch import prepare_vm
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.timeout import ActiveTimeout
 from support.program import HANG_S, await_true, children_of
+from support.supervised_vm import started
 from support.vm_files import write_tree
 
 pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
-ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
-
-
-class Vm:
-    def __init__(self, supervisor):
-        self.supervisor = supervisor
-        self.reports = []
-        self.pid = self.wait_for("ready")[0]
-
-    def wait_for(self, *prefix):
-        """Returns the remaining fields of the next report that starts with `prefix`."""
-        while True:
-            while self.reports:
-                report = self.reports.pop(0)
-                if report[0] in {"ready", "used"}:
-                    self.supervisor.allow(1 << 60, 0)
-                if report[: len(prefix)] == prefix:
-                    return report[len(prefix) :]
-                assert report[:2] != ("vm", "failed"), report
-            assert not self.supervisor.closed
-            self.reports += self.supervisor.read()
-
-    def echo(self, line):
-        process = self.supervisor.process
-        os.write(process.stdin.fileno(), line + b"\n")
-        return process.stdout.readline().rstrip()
-
-    def suspend(self, directory):
-        self.supervisor.send_to_runner("suspend", str(directory))
-        return self.wait_for("vm", "suspended")[0]
-
-
-@contextmanager
-def started(work, checkpoint=None, script=ECHO):
-    work.mkdir(exist_ok=True)
-    spec = ProcessConfig(
-        name="vm", account="vm", command=("sh", "-c", script), confine=True, vm=True
-    )
-    if checkpoint is None:
-        prepared = prepare_vm(spec, vcpus=1, cwd=str(work))
-    else:
-        prepared = prepare_restore(checkpoint, spec)
-    launch = wrap(
-        prepared,
-        spec,
-        environ={},
-        cwd=str(work),
-        confinement=Confinement(),
-        gateway_address=None,
-        network=None,
-        sockets={},
-        disk=work.with_suffix(".disk"),
-        checkpoint=checkpoint,
-    )
-    supervisor = SupervisorHandle(streams=(subprocess.PIPE, subprocess.PIPE, None))
-    with supervisor.process:
-        try:
-            supervisor.prepare(launch.argv, environ=launch.environ, runner_spec=launch.runner_spec)
-            vm = Vm(supervisor)
-            vm.wait_for("vm", "running")
-            yield vm
-        finally:
-            supervisor.close()
 
 
 def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):

@@ -103,6 +103,8 @@ impl Agent {
             }
             frame::QUIESCE => {
                 command::set_frozen(true)?;
+                // A restore that fails before WAKE must leave the disk as the snapshot expects it.
+                nix::unistd::sync();
                 self.is_quiescent = true;
                 self.channel.outbox.push(frame::QUIESCED, 0, &[]);
             }

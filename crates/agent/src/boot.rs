@@ -50,7 +50,6 @@ pub(crate) fn prepare_guest() -> io::Result<()> {
     fs::create_dir_all("/etc")?;
     fs::write("/etc/hosts", format!("127.0.0.1 localhost {HOSTNAME}\n::1 localhost\n"))?;
     nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, 4096, FILES_MAX)?;
-    nix::unistd::sync();
     sys::enable_loopback()
 }
 
