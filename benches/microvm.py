@@ -4,6 +4,8 @@ The baseline is the bare monitor: the same guest in the same sandbox, counting o
 process. Figures are CPU time unless stated. `MAXWELL_VM_MONITOR` selects the monitor.
 
 - A start from a template, including the runner, may cost at most a quarter of a bare cold boot.
+- A second start in an unchanged directory of 20,000 files and 1 GiB may cost at most three times as
+  much as one in an empty directory, including all of Maxwell's processes.
 - A CPU-bound guest may cost at most 2 % more than in the bare monitor, including all of Maxwell's
   processes. The monitors run at the same time on one core, which cancels changes in its speed.
 - Billed CPU time must be within 2 % of the kernel's CPU clocks of the runner and the monitor.
@@ -29,6 +31,7 @@ from typing import Final, NamedTuple
 from harness import emit, note, parse_options
 from harness.vms import (
     BARE,
+    children_cpu_s,
     process_cpu_s,
     process_tree,
     runner_spec,
@@ -41,6 +44,7 @@ from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.monitors.selection import select_backend
 
 START_TIMES_BOOT: Final = 0.25
+LARGE_TIMES_EMPTY: Final = 3
 OVERHEAD_MAX: Final = 0.02
 BILLING_ERROR_MAX: Final = 0.02
 MIB: Final = 1 << 20
@@ -232,7 +236,7 @@ def snapshot_costs(directory: Path, held_mib: int) -> tuple[float, float, float,
         size_bytes = int(str(vm.wait_for("vm", "suspended")[2]))
         suspended_s = tree_cpu_s(vm.runner_pid)
         with create_monitor(spec.machine, spec.sandbox) as monitor:
-            monitor.start(checkpoint, timeout())
+            monitor.start(checkpoint, timeout(), checkpoint)
             assert monitor.process.pid is not None
             bare_restore_s = process_cpu_s(monitor.process.pid)
             copy.mkdir()
@@ -265,13 +269,42 @@ def measure_copies(directory: Path, runs: int, mib: int) -> None:
     copy_out: list[float] = []
     for _ in range(runs):
         empty_s = billed_s(directory, "true")
-        kept_s = billed_s(directory, "sh", "-c", f"{write}/dev/shm/data")
+        kept_s = billed_s(directory, "sh", "-c", f"{write}/tmp/data; sync")
         copy_out.append(billed_s(directory, "sh", "-c", f"{write}data") - kept_s)
         copy_in.append(billed_s(directory, "true") - empty_s)
         (directory / "data").unlink()
     for name, costs_s in (("in", copy_in), ("out", copy_out)):
         what = f"throughput of copying a {mib} MiB file {name}, per CPU second"
         emit(f"vm_copy_{name}_throughput", mib / median(costs_s), "MiB/s", what=what)
+
+
+def command_line_cpu_s(directory: Path) -> float:
+    """Returns the CPU time of all processes of `maxwell run --vm -- true`."""
+    before_s = children_cpu_s()
+    command_line_wall_s(directory)
+    return children_cpu_s() - before_s
+
+
+def measure_large_directory(empty: Path, runs: int) -> None:
+    large, count = empty.with_name("large"), 20_000
+    content = os.urandom(-(-1_024 * MIB // count))
+    for number in range(count):
+        path = large / str(number // 20) / str(number)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
+    first_s = command_line_cpu_s(large)
+    rounds = [(command_line_cpu_s(large), command_line_cpu_s(empty)) for _ in range(runs)]
+    second_s, empty_s = map(median, zip(*rounds, strict=True))
+    for name, cpu_s, target in (("first", first_s, None), ("second", second_s, LARGE_TIMES_EMPTY)):
+        emit(
+            f"vm_large_{name}_start",
+            cpu_s,
+            "s",
+            what=f"CPU time of a {name} start with 20,000 files and 1 GiB",
+            times_peer=target,
+            peer="empty directory",
+            peer_value=empty_s,
+        )
 
 
 def main() -> None:
@@ -289,6 +322,9 @@ def main() -> None:
         note("microvm: snapshots and copies")
         measure_snapshots(directory, runs, 8 if smoke else 128)
         measure_copies(directory, runs, 8 if smoke else 32)
+        if not smoke:
+            note("microvm: a large directory")
+            measure_large_directory(directory, runs)
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from maxwell.config import ProcessConfig
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.executor.handle import SupervisorHandle
 from maxwell.executor.process_tree import TICK_NS, stat_fields
+from maxwell.vm.disk.directory import prepare_disk
 from maxwell.vm.launch import prepare_vm, wrap
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
@@ -75,7 +76,10 @@ def timeout() -> ActiveTimeout:
 
 
 def vm_launch(command: Sequence[str], cwd: Path) -> VmLaunch:
-    """Prepares a default VM, creating its image and template if necessary."""
+    """Prepares a default VM, creating its image and template if necessary.
+
+    Its disk is next to `cwd`, and replaces that of this process's previous VM.
+    """
     config = ProcessConfig(name="vm", account="vm", command=tuple(command), confine=True, vm=True)
     return wrap(
         prepare_vm(config, vcpus=1, cwd=str(cwd)),
@@ -86,6 +90,7 @@ def vm_launch(command: Sequence[str], cwd: Path) -> VmLaunch:
         gateway_address=None,
         network=None,
         sockets={},
+        disk=cwd.with_name(f"disk-{os.getpid()}"),
     )
 
 
@@ -129,9 +134,11 @@ def supervised(launch: VmLaunch) -> Generator[SupervisedVm]:
 def run_bare(command: Sequence[str], *, boot: bool) -> float:
     """Runs a command with this process's standard streams; returns the monitor's CPU time."""
     spec = runner_spec(vm_launch(command, Path.cwd()))
+    template = None if boot else Path(spec.template)
+    disk = prepare_disk(spec, template)
     before_s = children_cpu_s()
     with create_monitor(spec.machine, spec.sandbox) as monitor:
-        monitor.start(None if boot else Path(spec.template), timeout())
+        monitor.start(template, timeout(), disk)
         session = Session(monitor, spec, spec.command, SessionState())
         session.channel.wake(timeout())
         session.channel.wait_until_awake(timeout())

@@ -176,7 +176,7 @@ class Guest:
         """Returns a change set without applying it."""
         data = bytearray()
         for piece in self.request_changes(until=lambda: data.endswith(Record(Kind.END).encode())):
-            data += piece
+            data.extend(piece)
         return bytes(data)
 
     def sync(self) -> int:

@@ -68,8 +68,8 @@ def test_files_are_copied_in_and_back_under_the_rules_of_a_sandbox(tmp_path):
 
 def test_oversized_directory_is_rejected_before_the_vm_starts(tmp_path):
     with (tmp_path / "huge").open("wb") as file:
-        file.truncate(2 << 30)
-    assert_refused(maxwell(*RUN, "--", "true", cwd=tmp_path), 125, "MX2107", "1 GiB", "'huge'")
+        file.truncate(17 << 30)
+    assert_refused(maxwell(*RUN, "--", "true", cwd=tmp_path), 125, "MX2107", "16 GiB", "huge")
 
 
 def test_full_disk_leaves_the_old_files(tmp_path):

@@ -189,6 +189,7 @@ def test_interrupted_change_set_names_its_missing_files_and_is_recovered(tmp_pat
         for _ in range(2):
             guest.recover(state)
             others = {"d": None, "both": "user", "both.vm": "job", "type": None, "type/inner": ""}
+            # An interrupted change from a file to a directory leaves its temporary copy.
             found = {k: v for k, v in read_tree(work).items() if not k.startswith("type.vm")}
             assert found == results | others
             assert guest.transfer.missing() == ([], True)
