@@ -16,14 +16,15 @@ from support.vm_files import change_set, deleted, directory, file, read_tree, sy
 from vm.test_files_write_back import start
 
 
+@pytest.mark.parametrize("recovers", [False, True])
 @pytest.mark.parametrize("moves", [False, True])
-def test_resumed_vm_keeps_its_patterns_and_its_repository(tmp_path, moves):
+def test_resumed_vm_keeps_its_patterns_and_its_repository(tmp_path, moves, recovers):
     work = write_tree(tmp_path / "work", {".maxwellignore": "data", "data/x": "host"})
     first = start(work)
     first.feed(change_set(directory(".git"), file(".git/HEAD", "old")))
     (work / ".maxwellignore").unlink()
     work = shutil.copytree(work, tmp_path / "moved") if moves else work
-    second = FileTransfer(plan_shares(work, (), {}), 1_000, first.state())
+    second = FileTransfer(plan_shares(work, (), {}), 1_000, first.state(), is_recovery=recovers)
     second.feed(change_set(file(".git/HEAD", "newer"), directory("data"), file("data/x", "job")))
     assert read_tree(work) == {".git": None, ".git/HEAD": "newer", "data": None, "data/x": "host"}
 

@@ -186,7 +186,7 @@ JOB_OPTIONS: Final = (
         "disk_max", schema=5, read=_disk_size, field="disk_max_bytes", workload="command",
         requires=("vm", True), is_grantable=True,
         flag=Flag("--disk-max", "SIZE", LIMITS, "run submit",
-            "Size of a VM's disk, which holds its directories and /tmp.  [default: 10GiB]"),
+            "Disk space for what a VM writes to its directories and /tmp.  [default: 10GiB]"),
     ),
     JobOption(
         "cores", schema=2, workload="command", is_grantable=True,

@@ -1,0 +1,69 @@
+"""`exclude`, `.maxwellignore` and a job's own repository, in each mode that copies files."""
+
+import os
+
+import pytest
+
+from conformance.deployment import cli, deploy
+from conformance.job import toml_table
+from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
+from support.git import COMMIT, ENVIRON, shell
+from support.vm_files import write_tree
+
+pytestmark = pytest.mark.extended
+SLOW = pytest.mark.slow
+SCRIPT = f"""set -e; export {" ".join(map("=".join, ENVIRON.items()))}
+found=$(ls); echo $found > seen; mkdir target; echo job | tee target/new a.key > .maxwellignore
+git init -q r; cd r; {COMMIT}; git config core.fsmonitor 'touch ran'"""
+JOB = ("--exclude", "*.key", "--energy-max", "10kJ", "--", "sh", "script")
+
+
+@pytest.fixture
+def work(tmp_path):
+    tree = {".maxwellignore": "target/", "target/big": "", "a.key": "host", "script": SCRIPT}
+    os.truncate(write_tree(tmp_path / "work", tree) / "target/big", 20 << 30)
+    return tmp_path / "work"
+
+
+def check(done, work):
+    assert done.code == 0, done.err
+    assert shell(work, "cat seen a.key .maxwellignore; ls target") == "script\nhosttarget/big\n"
+    assert not list(work.glob("a.key.*"))
+    assert shell(work / "r", "git status -s; git log --format=%s; ls") == "first\nf\n"
+    for text in ("matches --exclude", "'a.key'", "'target'", "commented out"):
+        assert text in done.err
+
+
+def test_carried_command(shared_deployment, work):
+    submit = ("submit", "--node", shared_deployment("cluster").home.state, "--wait", "--carry")
+    check(cli(*submit, "--input", "script", *JOB, cwd=work), work)
+    (work / ".maxwellignore").unlink()
+    assert "--exclude /target" in cli(*submit, "--input", "script", *JOB, cwd=work).err
+
+
+def test_command_that_is_not_copied_is_rejected(shared_deployment, work):
+    done = cli("submit", "--node", shared_deployment("node").home.state, "--carry", *JOB, cwd=work)
+    assert "exclude: cannot be applied" in done.err
+
+
+@pytest.mark.usefixtures("vm_environment")
+@pytest.mark.parametrize(
+    "kind",
+    ["command", *(pytest.param(k, marks=SLOW) for k in ("fleet", "node", "cluster", "tenant"))],
+)
+def test_vm(kind, work, tmp_path):
+    if kind == "command":
+        done = cli("run", "--vm", *JOB, cwd=work)
+    elif kind == "fleet":
+        process = {"name": "job", "command": ["sh", "script"], "vm": True, "folder": "work"}
+        process |= {"exclude": ["*.key"], "funds": "10kJ"}
+        (tmp_path / "fleet.toml").write_text(toml_table("[[process]]", process))
+        done = cli("run", "fleet.toml", cwd=tmp_path)
+    else:
+        submit = ("submit", "--vm", "--wait", "--input", "script", "--funds", "1kJ")
+        with deploy(kind.replace("tenant", "node"), tmp_path, (*HTTPS, ALLOW)) as nodes:
+            if kind == "tenant":
+                done = Tenant.issue(nodes.home).cli(*submit, *JOB, cwd=work)
+            else:
+                done = cli(*submit, "--carry", "--node", nodes.home.state, *JOB, cwd=work)
+    check(done, work)

@@ -1,0 +1,139 @@
+"""Exclusions and git repositories, for every kind of job that copies a working directory."""
+
+import os
+from contextlib import ExitStack, closing
+
+import pytest
+
+from support.git import COMMIT, shell
+from support.vm_files import read_tree, write_tree
+from support.write_back import Carry, ClusterVm, LocalVm, Upload
+
+IGNORE = {".maxwellignore": "build/\n*.pyc\n.env\n*.log\n!keep.log\n"}
+EXCLUDED = {
+    "d/build/x": "host",
+    "e/__pycache__/x.pyc": "host",
+    ".env": "OPENAI_API_KEY=sk-0123456789",
+}
+
+
+@pytest.fixture(params=[LocalVm, ClusterVm, Carry, Upload], ids=lambda row: row.name)
+def start(request, tmp_path):
+    with ExitStack() as stack:
+
+        def start_job(tree, setup=":"):
+            row = request.param(tmp_path)
+            shell(write_tree(row.home, tree), setup)
+            row.start()
+            return stack.enter_context(closing(row))
+
+        yield start_job
+
+
+def run(row, script):
+    shell(row.work, script)
+    return row.finish()
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "mkdir d/build; for f in d/build/x e/__pycache__/x.pyc .env; do echo job > $f; done",
+        "rm -r d e .maxwellignore",
+        "rm -r d e; echo job > e; ln -s e d",
+        "echo job > d/build; mkdir .env",
+        "echo > .maxwellignore; echo job > e/__pycache__/x.pyc",
+    ],
+)
+def test_excluded_paths_are_not_sent_or_changed(start, script):
+    row = start(IGNORE | EXCLUDED)
+    assert read_tree(row.work).keys() == {".maxwellignore", "d", "e", "e/__pycache__"}
+    report = run(row, f"{script}; touch new.log keep.log")
+    found = read_tree(row.home)
+    assert found.items() >= (IGNORE | EXCLUDED | {"keep.log": ""}).items()
+    assert "new.log" not in found
+    assert "'new.log'" in report
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "then"),
+    [
+        (".", "", ":"),
+        ("r", "", "git gc -q; git update-index --index-version 4"),
+        ("r", "--object-format=sha256", ":"),
+    ],
+)
+def test_new_repository_keeps_its_history(start, name, options, then):
+    row = start({".maxwellignore": "objects\n*.pack\n"})
+    report = run(row, f"git init -q {options} {name}; cd {name}; {COMMIT}; git tag v1; {then}")
+    assert ("not written" in report) == ("git reset" in report) == bool(options)
+    repair = "git reset -q" if options else ":"
+    check = f"{repair}; git fsck --strict; git status -suno; {COMMIT}; git log --format=%s v1"
+    assert shell(row.home / name, check) == "first\n"
+
+
+def test_new_repository_has_no_hooks_or_settings(start):
+    row = start({})
+    refused = (
+        "hooks/pre-commit", "commondir", "config.worktree", "objects/info/alternates", "CONFIG",
+        "info/attributes", "rebase-merge/git-rebase-todo", "sequencer/todo", "modules/m/config",
+        "worktrees/w/config.worktree", "remotes/origin", "refs/.git/config",
+    )  # fmt: skip
+    shell(row.work, f"git init -q; {COMMIT}; git config include.path ../f.cfg")
+    shell(row.work, "git config core.fsmonitor 'touch ran'; ln -s ../../f .git/refs/link")
+    write_tree(row.work / ".git", dict.fromkeys(refused, "../f"))
+    report = run(row, "mkdir a b; echo 'gitdir: ../c' > a/.git; ln -s ../c b/.git")
+    assert "commented out" in report
+    assert "protected" in report
+    for path in (*refused, "refs/link", "../a/.git", "../b/.git"):
+        assert not os.path.lexists(row.home / ".git" / path), path
+    settings = shell(row.home, "git status -s; git config --local --list")
+    assert settings == "core.repositoryformatversion=0\ncore.bare=false\n"
+
+
+def test_new_bare_repository_is_inactive_until_renamed(start):
+    row = start({})
+    assert "bare git repository" in run(row, f"git init -q; {COMMIT}; git clone -q --bare . bare")
+    shell(row.home, "! git --git-dir bare log")
+    (aside,) = row.home.glob(f"bare/*.{row.suffix}")
+    aside.rename(aside.with_suffix(""))
+    assert shell(row.home, "git --git-dir bare log --format=%s") == "first\n"
+
+
+def test_bare_repository_of_the_host_accepts_only_history(start):
+    row = start({}, "git init -q --bare bare")
+    push = f"git init -q r; cd r; {COMMIT}; git push -q ../bare HEAD; cd ../bare"
+    assert "protected" in run(row, f"{push}; git config core.pager x; touch hooks/update")
+    check = "test ! -e hooks/update; git log --format=%s; ! git config core.pager"
+    assert shell(row.home / "bare", check) == "first\n"
+
+
+def test_files_that_the_hosts_git_uses_are_protected(start):
+    setup = """git init -q; git config include.path ../shared; ln -s ../../lint .git/hooks/pre-push
+        git config -f shared includeIf.onbranch:x.path 'more cfg'; ln -s tools link
+        git config -f shared core.hooksPath .husky/_; git config core.fsmonitor link/watch
+        git init -q sub; git -C sub config core.hooksPath missing/hooks"""
+    row = start({"lint": "host", "tools/watch": "host", ".husky/_/h": "host"}, setup)
+    paths = ("shared", "more cfg", "lint", "tools/watch", ".husky/_/h", ".husky/pre-commit")
+    write_tree(row.work, dict.fromkeys((*paths, "tools/other"), "job"))
+    report = run(row, "rm link; mkdir link; ln -s ../tools sub/missing")
+    assert (
+        shell(row.home, "grep -rlx job .; find sub -type l; readlink link")
+        == "./tools/other\ntools\n"
+    )
+    assert "git uses it as a hook or configuration" in report
+
+
+def test_global_hooks_path_also_applies_to_new_repositories(start, tmp_path, monkeypatch):
+    (tmp_path / "global").write_text("[core]\nhooksPath = .githooks\n")
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "global"))
+    row = start({})
+    run(row, "mkdir -p a/.githooks b; touch a/.githooks/pre-commit; ln -s . b/.githooks")
+    assert shell(row.home, "find . ! -type d") == ""
+
+
+def test_repository_that_the_user_creates_meanwhile_is_untouched(start):
+    row = start({})
+    shell(row.home, "git init -q")
+    assert "protected" in run(row, f"git init -q; {COMMIT}")
+    assert shell(row.home, "find .git/objects .git/refs -type f") == ""
