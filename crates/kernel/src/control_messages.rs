@@ -325,6 +325,10 @@ pub enum ControlMessage {
         pid: u32,
         /// Credits reserved for rent; 0 disables pausing.
         credits: u64,
+        /// The total energy that a tree may leave unpaid, in µJ. With any value, the parent and not
+        /// the cell ends a tree that cannot pay its rent.
+        #[serde(default)]
+        overrun_max_uj: Option<u64>,
     },
     /// Proceed to the next epoch (deterministic mode).
     Barrier,

@@ -486,7 +486,9 @@ impl Cell {
                 self.requeue_all()
             }
             ControlMessage::ThermalPrice { ppm } => self.set_thermal_price(ppm),
-            ControlMessage::PauseReserve { pid, credits } => self.set_pause_reserve(pid, credits),
+            ControlMessage::PauseReserve { pid, credits, overrun_max_uj } => {
+                self.set_pause_reserve(pid, credits, overrun_max_uj)
+            }
             ControlMessage::Barrier => Ok(()),
             ControlMessage::Stop(status) => {
                 self.stopping = Some(status);

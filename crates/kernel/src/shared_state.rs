@@ -13,7 +13,7 @@ use crate::erasure_tax::TaxMeter;
 use crate::outbound_requests::Request;
 use crate::predictions::Questions;
 use crate::preemption::Trampoline;
-use crate::purse::{Purse, bond_credits};
+use crate::purse::{Purse, SliceBill, bond_credits};
 use crate::rent::RentMeter;
 
 /// Output buffered per process before its writes block, in bytes.
@@ -135,6 +135,9 @@ pub struct BillingState {
     pub rent_unpaid: u64,
     /// Credits that slices may not spend, so that the process can pay rent while paused.
     pub pause_reserve: u64,
+    /// Energy that a tree may still use without paying, in µJ. While it is set, even to 0, unpaid
+    /// rent does not end the tree: the parent does, once the tree has saved its results.
+    pub overrun_uj: Option<u64>,
     /// The erasure tax of frees and discards.
     pub tax: TaxMeter,
     /// Tax that could not be paid so far, credits.
@@ -179,6 +182,7 @@ impl GuestShared {
                 rent,
                 rent_unpaid: 0,
                 pause_reserve: 0,
+                overrun_uj: None,
                 tax: TaxMeter::default(),
                 tax_unpaid: 0,
                 urgency_millis,
@@ -220,11 +224,23 @@ impl BillingState {
     /// Accrues and pays rent up to `now_ns`. Returns whether it is fully paid.
     pub fn pay_rent(&mut self, now_ns: u64) -> bool {
         let due = self.rent.accrue(now_ns);
-        if due == 0 {
-            return self.rent_unpaid == 0;
+        if due > 0 {
+            self.rent_unpaid += self.purse.pay_rent(due);
         }
-        self.rent_unpaid += self.purse.pay_rent(due);
-        self.rent_unpaid == 0
+        self.rent_unpaid == 0 || self.overrun_uj.is_some()
+    }
+
+    /// Pays for a tree's energy. An allowed overrun is used before the pause reserve.
+    pub fn pay_tree_energy(&mut self, uj: u64, price_ppm: u64) -> SliceBill {
+        let Some(overrun_uj @ 1..) = self.overrun_uj else {
+            return self.purse.close_escrow(uj, price_ppm);
+        };
+        let kept = self.purse.free.min(self.pause_reserve);
+        self.purse.free -= kept;
+        let bill = self.purse.close_escrow(uj, price_ppm);
+        self.purse.free += kept;
+        self.overrun_uj = Some(overrun_uj.saturating_sub(bill.uncollected_uj));
+        bill
     }
 
     /// Accounts for `bytes` of memory growth. Returns `false` if the purse cannot cover the bond
@@ -257,10 +273,15 @@ impl BillingState {
         self.rent.set_resident(resident.saturating_add(more_bytes));
     }
 
-    /// Returns the credits available for slices: the free balance minus the rent runway or the
-    /// pause reserve, whichever is larger.
+    /// Returns the credits available for slices, including an allowed overrun.
     #[must_use]
     pub fn spendable(&self) -> u64 {
+        self.unreserved().saturating_add(self.overrun_uj.unwrap_or(0))
+    }
+
+    /// Returns the free balance minus the rent runway or the pause reserve, whichever is larger.
+    #[must_use]
+    pub fn unreserved(&self) -> u64 {
         self.purse.free.saturating_sub(self.rent.runway().max(self.pause_reserve))
     }
 

@@ -172,11 +172,16 @@ impl Cell {
         );
         // Keep an existing timer that fires early enough; it re-arms itself if the process is still
         // solvent.
-        let pays = |ns| billing.rent.is_payable_until(ns, billing.purse.free);
+        let is_in_arrears = billing.rent_unpaid > 0 && billing.overrun_uj.is_some();
+        let pays = |ns| is_in_arrears || billing.rent.is_payable_until(ns, billing.purse.free);
         if armed > now && armed <= latest && pays(armed - 1) {
             return;
         }
-        let at_ns = billing.rent.bankrupt_at_ns(billing.purse.free).min(latest);
+        let at_ns = if is_in_arrears {
+            latest
+        } else {
+            billing.rent.bankrupt_at_ns(billing.purse.free).min(latest)
+        };
         drop(billing);
         self.processes[index].rent_timer_ns = at_ns;
         self.arm(index, timer_kind::RENT, at_ns);
@@ -252,7 +257,7 @@ impl Cell {
         self.settle_kernel_job(index);
         let owed = self.unbilled_credits(index);
         let mut billing = self.processes[index].shared.billing();
-        let available = requested.min(billing.spendable().saturating_sub(owed));
+        let available = requested.min(billing.unreserved().saturating_sub(owed));
         let credits = if billing.purse.send(available, 0) { available } else { 0 };
         drop(billing);
         // The parent checks the reply against the slot, so the slot is published first.
@@ -262,10 +267,20 @@ impl Cell {
         Ok(())
     }
 
-    /// Changes a process's pause reserve, which may pause or resume it.
-    pub(super) fn set_pause_reserve(&mut self, pid: u32, credits: u64) -> Result<()> {
+    /// Changes a process's pause reserve and allowed overrun, which may pause or resume it.
+    pub(super) fn set_pause_reserve(
+        &mut self,
+        pid: u32,
+        credits: u64,
+        overrun_max_uj: Option<u64>,
+    ) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
-        self.processes[index].shared.billing().pause_reserve = credits;
+        let process = &self.processes[index];
+        let mut billing = process.shared.billing();
+        billing.pause_reserve = credits;
+        billing.overrun_uj =
+            overrun_max_uj.map(|uj| uj.saturating_sub(process.meters.uncollected_uj));
+        drop(billing);
         self.purse_changed(index)
     }
 

@@ -101,6 +101,7 @@ impl Cell {
         // The rent for the last turn comes out of the runway.
         let runway = billing.rent.runway();
         let credits = billing.purse.free.saturating_sub(runway - runway / TURNS_PER_SECOND);
+        let credits = credits.saturating_add(billing.overrun_uj.unwrap_or(0));
         drop(billing);
         self.bill_unpaid_time(index, credits);
         let process = &self.processes[index];
@@ -158,7 +159,7 @@ impl Cell {
         let process = &mut self.processes[index];
         let core_pj = process.tree.as_ref().map_or(0, ProcessTree::core_pj_per_ns);
         let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
-        let bill = process.shared.billing().purse.close_escrow(uj, price_ppm);
+        let bill = process.shared.billing().pay_tree_energy(uj, price_ppm);
         process.meters.energy_uj += uj;
         process.meters.uncollected_uj += bill.uncollected_uj;
         process.meters.cpu_ns += ns;

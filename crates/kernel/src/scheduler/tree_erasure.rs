@@ -25,7 +25,7 @@ impl Cell {
         let process = &mut self.processes[index];
         let Some(tree) = process.tree.as_mut() else { return false };
         let mut billing = process.shared.billing();
-        let credits = tree.tax_due_credits.min(billing.spendable());
+        let credits = tree.tax_due_credits.min(billing.unreserved());
         tree.tax_due_credits -= credits - billing.purse.pay_tax(credits);
         credits > 0
     }

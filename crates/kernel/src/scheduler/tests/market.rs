@@ -236,6 +236,20 @@ fn an_overrun_that_is_never_repaid_is_recorded_at_exit() {
 }
 
 #[test]
+fn an_allowed_overrun_is_bounded_and_spares_the_pause_reserve() {
+    for reserve in [0, 100_000] {
+        let mut simulation = Simulation::new(1, &[Job(1, 2.0, 1, 1)]);
+        simulation.leave(0, reserve);
+        simulation.fixture.cell.set_pause_reserve(0, reserve, Some(2_000_000)).unwrap();
+        simulation.run(5 * SECOND_NS);
+        let record = simulation.fixture.cell.slots.read(0).unwrap();
+        assert_ne!(record.state, state::EXITED);
+        assert!((1_950_000..=2_050_000).contains(&record.uncollected_uj), "{record:?}");
+        assert!(record.purse.free >= reserve / 2, "{record:?}");
+    }
+}
+
+#[test]
 fn a_withdrawal_leaves_the_credits_for_cpu_time_that_is_not_billed_yet() {
     let mut simulation = Simulation::new(1, &[Job(1, 2.0, 1, 1)]);
     simulation.run(SECOND_NS + 5_000_000);
@@ -272,7 +286,7 @@ fn random_events_keep_the_allocation_consistent() {
             match draw(8) {
                 0 => cell.change_bid(pid, bid.map(ppm), None).unwrap(),
                 1 => cell.set_thermal_price(ppm([0.0, 0.0, 3.0][draw(3)])).unwrap(),
-                2 => cell.set_pause_reserve(pid, [0, 100_000][draw(2)]).unwrap(),
+                2 => cell.set_pause_reserve(pid, [0, 100_000][draw(2)], None).unwrap(),
                 3 => cell.fund(pid, 1 << 30).unwrap(),
                 4 => simulation.leave(job, [0, 500, 50_000][draw(3)]),
                 5 => (simulation.guests.0, cell.market.next_ns) = (bid, 0),
