@@ -696,7 +696,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2107": (
         "Files could not be copied into or out of a VM. A directory may be too large, the disk may "
         "be full, or the guest may have sent a path outside the directory. Each host file is "
-        "either replaced completely or left unchanged."
+        "either replaced completely or left unchanged. `maxwell recover` lists the disks that were "
+        "kept because of this, and copies their files back."
     ),
     "MX2108": (
         "The node has no working KVM and does not run a grant holder's commands under emulation, "

@@ -1,6 +1,7 @@
 """Scenarios whose expectations differ in a VM. Scenarios marked `also_in_vm` cover the rest."""
 
 import json
+import os
 import re
 import shutil
 import signal
@@ -238,3 +239,49 @@ def test_time_limit_stops_a_vm(mode, mode_name):
         subcommand = ("submit", "--wait", "--node", mode.home.state, "--timeout=2s")
     directory = mode.prepare(Job()).directory
     assert cli(*subcommand, "--vm", "--budget=1kJ", "--", "sleep", "600", cwd=directory).code == 124
+
+
+@only_in_vm()
+def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
+    result = mode.run(shell("echo kept > result; sync; echo c > /proc/sysrq-trigger; sleep 60"))
+    assert (result.record["cause"], result.done.code) == ("results_missing", 125), result.summary
+    disk = re.findall(r"`maxwell recover (\S+)`", result.summary)[0]
+    assert disk in mode.why(result.run)
+    output_of("recover", disk, *(("--to", result.run.directory) if mode_name == "cluster" else ()))
+    assert (result.run.directory / "result").read_text() == "kept\n"
+    mode.audit(result.run)
+
+
+@only_in_vm()
+def test_files_of_a_bankrupt_vm_arrive(mode):
+    write = "trap '' TERM; for i in $(seq 1000); do echo $i > $i.out; echo $i > count; done"
+    result = mode.run(shell(f"{write}; while :; do :; done", funds="40J"))
+    assert result.record["outcome"] == "bankrupt", result.summary
+    count = int((result.run.directory / "count").read_text() or 0)
+    assert len(list(result.run.directory.glob("*.out"))) >= count
+    assert "exceeded its balance" in " ".join(mode.why(result.run).split())
+    mode.audit(result.run)
+
+
+@only_in_vm()
+def test_vm_that_cannot_pay_for_its_start_says_so(mode):
+    result = mode.run(shell("true", funds="50mJ"))
+    assert result.record["outcome"] == "bankrupt"
+    assert "copying its files in" in result.record["reason"]
+
+
+@pytest.mark.slow
+def test_rejected_template_is_discarded_and_the_vm_boots(vm_environment, tmp_path):
+    wrapper = tmp_path / "bin/qemu-system-x86_64"
+    for directory in (wrapper.parent, tmp_path / "work"):
+        directory.mkdir()
+    wrapper.write_text(
+        '#!/usr/bin/sh\ncase "$*" in *-incoming*) exit 1; esac\n'
+        f'exec {shutil.which(wrapper.name)} "$@"\n'
+    )
+    wrapper.chmod(0o755)
+    environ = {"PATH": f"{wrapper.parent}:{os.environ['PATH']}"}
+    done = cli("run", "--vm", "--budget=1kJ", "--", "true", cwd=tmp_path / "work", environ=environ)
+    assert (done.code, "template was rejected" in done.err) == (0, True), done.err
+    manifests = vm_environment.glob("templates/*/manifest.json")
+    assert all(str(wrapper) not in path.read_text() for path in manifests)

@@ -6,14 +6,17 @@ import threading
 from contextlib import ExitStack
 
 import pytest
+from maxwell.vm.disk.recovery import recover
 from msgspec.structs import replace
 
 from engine.driver_harness import Harness
 from maxwell.engine.core import spending_limits
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm import driver as vm_driver
+from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
+from maxwell.vm.kept_disks import kept_disks
 from support.exit_causes import KILLED
 from support.fleets import run
 from support.program import HANG_S
@@ -259,3 +262,61 @@ def test_slow_preparation_blocks_neither_the_engine_nor_a_kill(node, monkeypatch
     done.set()
     record = node.wait(entry)
     assert (record.outcome, record.paid_credits) == ("killed", 0)
+
+
+def start_and_ruin(node, folder, count, **settings):
+    """Starts a VM that writes files and ignores SIGTERM, then lets rent take its whole balance."""
+    script = f"trap '' TERM; for i in $(seq {count}); do echo $i > $i; done; sync; {COUNT}"
+    entry = start(node, script, folder, **settings)
+    node.run_until(lambda: numbers(node, entry))
+    weigh = {"op": "weigh", "pid": entry.pid}
+
+    def is_ruined():
+        for size in (1 << 60, 150 << 20):
+            node.engine.send(entry, weigh | {"bytes": size})
+        return entry.slot.rent_unpaid
+
+    node.run_until(is_ruined)
+    node.run_until(lambda: entry.exit_status)
+    return entry
+
+
+@pytest.mark.extended
+def test_vm_without_funds_copies_its_files_back_as_an_overrun(node, tmp_path):
+    record = node.wait(start_and_ruin(node, tmp_path, 200))
+    assert (record.outcome, len(os.listdir(tmp_path))) == ("bankrupt", 200)
+    assert record.uncollected_uj > 0
+    assert all(disk.owner.directory != str(tmp_path) for disk in kept_disks())
+
+
+@pytest.mark.slow
+def test_overrun_is_limited_and_the_rest_is_recoverable(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(overrun, "OVERRUN_CPU_S_MAX", 0)
+    entry = start_and_ruin(node, tmp_path, 3_000, restart="lost")
+    record = node.wait(entry)
+    assert (record.cause, entry.policy_restarts) == ("results_missing", False)
+    assert "overrun limit" in record.reason
+    (disk,) = (disk for disk in kept_disks() if disk.path.name in record.reason)
+    assert not recover(disk.path).failure
+    disk.remove()
+    assert len(os.listdir(tmp_path)) == 3_000
+
+
+@pytest.mark.slow
+def test_tenant_pays_for_the_copy_from_its_account(node, tmp_path):
+    record = start_and_ruin(node, tmp_path, 1_000, is_tenant=True).record()
+    assert (record.outcome, len(os.listdir(tmp_path))) == ("bankrupt", 1_000)
+    assert record.paid_credits - 1_000 * J > record.uncollected_uj
+
+
+@pytest.mark.slow
+def test_snapshot_that_exceeds_its_estimate_is_an_overrun(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(suspension, "sync_credits", lambda *_: 0)
+    script = f"for i in $(seq 5000); do echo $i > $i; done; {COUNT}"
+    entry = start(
+        node, script, tmp_path, funds_uj=100 * J, pause_reserve_uj=8 * J, on_broke="pause"
+    )
+    node.run_until(lambda: entry.exit_status or entry.vm.state == "suspended")
+    assert entry.exit_status is None
+    node.driver.stop(entry, KILLED)
+    assert node.wait(entry).outcome == "killed"

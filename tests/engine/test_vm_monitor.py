@@ -4,7 +4,13 @@ import signal
 
 import pytest
 
-from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, WARNINGS_MAX, VmMonitor
+from maxwell.engine.core.spending_limits import out_of_funds
+from maxwell.engine.drivers.vm.state_machine import (
+    COPY_NS_MAX,
+    VM_GRACE_NS,
+    WARNINGS_MAX,
+    VmMonitor,
+)
 from maxwell.gateway.environment import gateway_key, new_key, variables
 from support.exit_causes import KILLED
 
@@ -57,7 +63,41 @@ def test_sigterm_waits_for_the_guest_but_sigkill_does_not():
     assert monitor.take_signals() == [signal.SIGTERM]
     monitor.on_report(("vm", "suspended", 1))
     monitor.tick(VM_GRACE_NS)
+    assert not monitor.take_finish_request()
+    monitor.tick(VM_GRACE_NS + COPY_NS_MAX)
     assert monitor.take_signals() == [signal.SIGKILL]
+
+
+@pytest.mark.parametrize("limit", ["10 minutes", "overrun limit"])
+def test_copy_outlasts_the_grace_period_up_to_a_limit(limit):
+    monitor = VmMonitor(1, on_cell=True)
+    monitor.on_report(RUNNING)
+    monitor.request_stop(KILLED, 0)
+    monitor.tick(VM_GRACE_NS)
+    assert monitor.take_signals() == [signal.SIGTERM]
+    assert [monitor.take_finish_request() for _ in range(2)] == [True, False]
+    monitor.on_report(("vm", "exited"))
+    monitor.tick(COPY_NS_MAX)
+    monitor.check_overrun(5, 5)
+    assert not monitor.is_done
+    if limit == "overrun limit":
+        monitor.check_overrun(6, 5)
+    else:
+        monitor.tick(VM_GRACE_NS + COPY_NS_MAX)
+    assert (monitor.is_done, monitor.has_unsaved_files) == (True, True)
+    assert limit in monitor.explain_loss(monitor.exit_status())
+
+
+@pytest.mark.parametrize(("flags", "outcome"), [((), "finished"), (("warned",), "bankrupt")])
+def test_command_that_exited_by_itself_keeps_its_status_through_an_overrun(flags, outcome):
+    monitor = VmMonitor(1, on_cell=False)
+    monitor.on_report(RUNNING)
+    monitor.on_report(("vm", "exited", *flags))
+    monitor.cut_off(out_of_funds("no funds"), 0)
+    assert (monitor.is_finishing, monitor.take_signals()) == (True, [])
+    monitor.on_report(("vm", "saved"))
+    monitor.on_report(("gone", 0, 0, 0, 0))
+    assert (monitor.exit_status().outcome, monitor.has_unsaved_files) == (outcome, False)
 
 
 def test_warnings_are_bounded():

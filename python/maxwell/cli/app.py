@@ -70,6 +70,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
         "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
+        "recover": Subcommand(
+            "maxwell.cli.commands.recover", "Recover the files that a VM could not copy back."
+        ),
         "fund": Subcommand("maxwell.cli.commands.fund", "Add energy to a process's balance."),
         "bid": Subcommand("maxwell.cli.commands.bid", "Change a process's bid for CPU time."),
     },

@@ -234,8 +234,9 @@ def show_report(
 
 
 def fleet_exit_code(report: Report) -> int:
-    """Returns 0 unless the run was interrupted or its credit ledger did not balance."""
-    if not report.conservation_ok:
+    """Returns 0 unless the run was interrupted, lost results or has an unbalanced ledger."""
+    has_lost_results = any(p.cause == "results_missing" for p in report.record.processes)
+    if has_lost_results or not report.conservation_ok:
         return EXIT_INTERNAL
     return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
 

@@ -137,7 +137,7 @@ class ApiProcess:
         # Deleting large files would block the engine loop.
         with suppress(RuntimeError):  # At the process limit, the next sweep does the work.
             threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
-            threading.Thread(target=directories.sweep, args=(in_use,)).start()
+            threading.Thread(target=_sweep_vm_files, args=(directories, in_use)).start()
 
     def flush(self) -> None:
         """Sends queued messages to the API process."""
@@ -169,3 +169,11 @@ class ApiProcess:
         self._socket.close()
         self._listeners.close()
         wait_or_kill(self._process, timeout_s=5)
+
+
+def _sweep_vm_files(directories: WorkDirectories, in_use: set[str]) -> None:
+    """Expires kept disks, and the uploaded directories that no job or kept disk needs."""
+    from maxwell.vm.kept_disks import expire_disks, kept_disks
+
+    expire_disks()
+    directories.sweep(in_use | {disk.owner.upload for disk in kept_disks()})

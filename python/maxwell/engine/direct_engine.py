@@ -88,6 +88,7 @@ class DirectEngine(Engine):
 
             driver_type = DirectVmDriver
         self.driver: Final = driver_type(self, fleet, self.direct, command, calls)
+        stack.callback(self.driver.close)
         self.drivers = {self.driver.name: self.driver}
         self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
         self.direct.place(self.entry)

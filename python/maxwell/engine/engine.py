@@ -337,6 +337,7 @@ class Engine(ABC):
         for subsystem in self.subsystems:
             subsystem.before_exit(entry)
         status = apply_limits(self.economy.ledger, entry, status)
+        status = self.driver_of(entry.config).final_status(entry, status)
         entry.returned_credits = self.close_lease(entry, status.outcome, t_ns)
         self.driver_of(entry.config).destroy(entry)
         entry.exit_status = status

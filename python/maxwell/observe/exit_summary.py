@@ -57,6 +57,8 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "
         f"conservation {'ok' if is_conserved else 'FAILED'}",
     ]
+    if process.vm and process.uncollected_uj:
+        lines.append(f"overrun: the VM exceeded its balance by {joules(process.uncollected_uj)}")
     if process.prior is not None:
         lines.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
     if process.energy_max_uj is not None and (process.prior or process.models):

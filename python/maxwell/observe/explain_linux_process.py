@@ -45,11 +45,18 @@ _VM_RULES: Final = {
     "bankrupt": (
         "A VM pays for the CPU time and resident memory of its monitor, and for the memory that it "
         "releases. When only its shutdown reserve is left, it is bankrupt: its processes receive "
-        "SIGTERM and its files are copied back. It is killed ten seconds later, or as soon as the "
-        "budget runs out. Limits on model calls apply as for any command."
+        "SIGTERM, and are killed ten seconds later or as soon as the budget runs out. The VM then "
+        "copies any changed files back, even as an overrun. Limits on model calls apply as for any "
+        "command."
     ),
-    "deadline": "A VM receives SIGTERM at its time limit, and is killed ten seconds later.",
+    "deadline": (
+        "A VM's processes receive SIGTERM at its time limit, and are killed ten seconds later. The "
+        "VM then copies any changed files back."
+    ),
 }
+_RESULTS_RULE: Final = (
+    "A job fails if some of its files did not reach its directory, however its command ended."
+)
 
 
 _LOOP_RULE: Final = (
@@ -63,6 +70,8 @@ def rule(process: ProcessRecord) -> str:
     """Returns the general rule that ended a command."""
     if process.cause == "loop":
         return _LOOP_RULE
+    if process.cause == "results_missing":
+        return _RESULTS_RULE
     return (RULES | _VM_RULES if process.vm else RULES)[process.outcome]
 
 
@@ -154,7 +163,7 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         left = joules(process.returned_credits)
         return [f"The command ran out of time with {left} left. Increase `--timeout`."]
     if process.outcome == "out_of_memory" and process.vm:
-        return ["Increase `--memory-max`. Files that the command writes in a VM count towards it."]
+        return ["Increase `--memory-max`. Files outside the shared directories and /tmp count too."]
     if process.outcome == "out_of_memory":
         return [
             f"Increase `--memory-max`. Peak memory was {format_bytes(process.memory_bytes_max)}."

@@ -50,7 +50,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int
     """Metered energy, equal to the burned credits plus `uncollected_uj`."""
     uncollected_uj: int
-    """Energy that the process could not pay for; at most one time slice plus inference overruns."""
+    """Energy that the process could not pay for: a time slice, or an inference or VM overrun."""
     paid_credits: int
     """Total spent on energy, premium, rent, erasure tax, admission and outbound requests."""
     earned_credits: int

@@ -3,13 +3,16 @@
 The supervisor starts it in the job's cgroup, so its work is billed and paused with the job. It is
 the monitor's parent, forwards signals to the guest and exits with the command's status.
 
-It reads requests from the supervisor, `("suspend", directory)` and `("resume",)`, and sends these
-reports, one per packet:
+It reads requests from the supervisor, `("suspend", directory)`, `("resume",)` and `("finish",)`,
+which kills the command but not the VM. It sends these reports, one per packet:
 
     ("vm", "running")                     the command has started or resumed
     ("vm", "suspending" or "stopping")    erasure is no longer counted; not relayed to Maxwell
     ("vm", "suspended", size_bytes)       the VM is on disk, and its memory has been released
     ("vm", "suspend_failed", message)     the VM keeps running
+    ("vm", "exited"[, "warned"])          the command has ended, and its files are being copied back
+    ("vm", "missing", text)               describes the files that have yet to arrive
+    ("vm", "saved")                       all files have arrived
     ("vm", "warning", text)
     ("vm", "out_of_memory")
     ("vm", "failed", code, message, hint) the runner is about to exit
@@ -23,6 +26,7 @@ import os
 import shutil
 import signal
 import sys
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -56,6 +60,8 @@ STALLED_OUTPUT_TIMEOUT_S: Final = 5
 WARNING_SIGNAL: Final = signal.SIGPWR
 """The supervisor's request to send SIGTERM to every process in the guest."""
 REPORT_CHARACTERS_MAX: Final = 2_000
+MISSING_INTERVAL_S: Final = 1.0
+MISSING_NAMES_MAX: Final = 3
 WARNINGS_MAX: Final = 100
 """Limit on the warnings about files, whose number the guest controls."""
 _TERMINATING: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
@@ -105,6 +111,9 @@ class Runner:
                 self._start()
                 try:
                     return self._finish(self._serve())
+                except (MaxwellError, _SignalledError):
+                    self._report_missing()
+                    raise
                 finally:
                     self._session.transfer.close()
             except OSError as error:
@@ -166,6 +175,8 @@ class Runner:
                 match self._read_request():
                     case ("suspend", bytes(directory)):
                         self._suspend(Path(os.fsdecode(directory)))
+                    case ("finish",):
+                        self._signal(signal.SIGKILL, SignalTarget.ALL)
                     case _:
                         self.report("running")
             if session.is_stopped and self._is_stop_requested:
@@ -181,6 +192,8 @@ class Runner:
         session = self._session
         if result.is_out_of_memory:
             self.report("out_of_memory")
+        is_warned = WARNING_SIGNAL in self._received
+        self.report("exited", *["warned"] * is_warned)
         if count := result.orphan_count:
             self.report("warning", orphan_warning(count))
         # Signals that the command survived are not requests to end the job.
@@ -190,8 +203,10 @@ class Runner:
         session.sync_files()
         self._drain_files()
         self._report_file_warnings()
+        if not (reason := session.state.files_error or session.write_failure):
+            self.report("saved")
         self._drain_output()
-        if reason := session.state.files_error or session.write_failure:
+        if reason:
             raise VmError(
                 reason,
                 code="MX2107",
@@ -202,11 +217,25 @@ class Runner:
 
     def _drain_files(self) -> None:
         """Keeps copying through SIGTERM and a bankruptcy warning, but not through Ctrl-C."""
+        report_at_s = time.monotonic() + MISSING_INTERVAL_S
         while not self._session.is_synced:
+            if time.monotonic() >= report_at_s:  # The runner may be killed at any time.
+                self._report_missing()
+                report_at_s = time.monotonic() + MISSING_INTERVAL_S
             ready = self._session.poll(IDLE_S, (self._signals,))
             if ready and signal.SIGINT in self._take_signals():
                 self.report("warning", "interrupted before all changed files were copied back")
                 raise _SignalledError(signal.SIGINT)
+
+    def _report_missing(self) -> None:
+        missing = self._session.transfer.missing()
+        if not missing.paths:
+            return
+        names = ", ".join(repr(path[-100:]) for path in missing.paths[-MISSING_NAMES_MAX:])
+        count = "an unknown number of files"
+        if missing.is_complete and self._session.state.exit is not None:
+            count = f"up to {len(missing.paths):,} file{'s' * (len(missing.paths) > 1)}"
+        self.report("missing", f"{count}, including {names}")
 
     def _drain_output(self) -> None:
         """Waits for the reader of the output, but only briefly if the job is being terminated."""
@@ -272,9 +301,6 @@ class Runner:
             if number == signal.SIGTSTP:
                 self._is_stop_requested, session.is_stopped = True, False
             self._signal(number, target)
-            if target is SignalTarget.ALL:
-                # A command that ignores the warning is killed, so save its files now.
-                session.sync_files()
 
     def _continue_command(self) -> None:
         # Without a freezer, the scheduler also sends SIGCONT, for every time slice.
@@ -355,7 +381,8 @@ def _exec_error(program: str, number: int) -> MaxwellError:
             f"command not found in the VM: {program}",
             code="MX1105",
             hint="the program, and the interpreter of a script, must be in the image or the "
-            "working directory; see `maxwell image --help`",
+            "working directory; see `maxwell image --help`. Excluded paths and virtual "
+            "environments are not copied in; share an environment with, say, `--dir .venv`",
         )
     return GuestError(
         f"failed to execute {program} in the VM: {os.strerror(number)}",

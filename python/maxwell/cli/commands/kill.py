@@ -24,7 +24,8 @@ from maxwell.cli.options.output_flags import common_options
 def command(*, names: tuple[str, ...], reason: str | None, json: bool, node: str | None) -> int:
     """Kill processes and refund their remaining balances.
 
-    The name of a batch kills its running jobs and cancels the queued ones.
+    The name of a batch kills its running jobs and cancels the queued ones. A VM copies its files
+    back before it ends; a second kill interrupts that and keeps its disk for `maxwell recover`.
     """
     with connect(node) as client:
         killed, code = for_each(names, lambda name: client.process(name).kill(reason))

@@ -347,7 +347,7 @@ class LocalJobs:
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
         node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
-        is_lost = process.outcome == "lost" or node_stopped
+        is_lost = node_stopped or (process.outcome == "lost" and process.cause != "results_missing")
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
         if row is not None and name in self._unpacked:
             self._unpacked.discard(name)

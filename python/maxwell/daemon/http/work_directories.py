@@ -15,6 +15,7 @@ from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.vm.kept_disks import kept_disks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -104,6 +105,12 @@ class WorkDirectoryService:
                 f"the directory of {name!r} is still in use",
                 code="MX2005",
                 hint="wait for the job or its batch to exit",
+            )
+        if any(disk.owner.upload == directory_id for disk in await asyncio.to_thread(kept_disks)):
+            raise NodeError(
+                f"the directory of {name!r} is needed to recover its missing results",
+                code="MX2005",
+                hint="ask the node's operator to run `maxwell recover`",
             )
         await asyncio.to_thread(self._directories.remove, directory_id)
 

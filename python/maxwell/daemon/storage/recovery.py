@@ -22,7 +22,8 @@ from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.process_state import NODE_CRASH, ProcessEntry
-from maxwell.engine.drivers.process.crash_records import collect_usage
+from maxwell.engine.drivers.process.crash_records import collect_usage, record_prefix
+from maxwell.engine.drivers.vm.results import crash_warning
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
@@ -104,11 +105,25 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
     returned = {pid: _close(ledger, pid, slots_of[pid], warnings) for pid in leases}
     ledger.charge_lost()
     ended_s = persistent.store.written_s
+    notes: dict[int, str] = {}
+    for pid, lease in leases.items():
+        if (row := rows.get(lease.number)) is None or not row.config.vm:
+            continue
+        if note := crash_warning(row.config, record_prefix(meters.path(last.boot)), pid):
+            notes[pid] = note
+            warnings.append(f"{row.config.name}: {note}")
     lost = [
         LostProcess(
             lease.number,
             pid,
-            _exit_record(lease, rows[lease.number], slots_of[pid], returned[pid], ended_s),
+            _exit_record(
+                lease,
+                rows[lease.number],
+                slots_of[pid],
+                returned[pid],
+                ended_s,
+                warning=notes.get(pid),
+            ),
             ledger.statement(pid),
             slots_of[pid],
             rows[lease.number].config,
@@ -206,7 +221,13 @@ def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> 
 
 
 def _exit_record(
-    lease: LeaseRow, row: ProcessRow, slot: Slot | None, returned: int, ended_s: float
+    lease: LeaseRow,
+    row: ProcessRow,
+    slot: Slot | None,
+    returned: int,
+    ended_s: float,
+    *,
+    warning: str | None,
 ) -> ExitedProcess:
     """Builds the exit record of a process lost in a daemon crash."""
     admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
@@ -225,6 +246,7 @@ def _exit_record(
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
     entry.exit_status = NODE_CRASH
+    entry.warnings = [warning] if warning else []
     return exited_process(entry)
 
 

@@ -152,6 +152,11 @@ class Driver(Subsystem, ABC):
         del status
         return False
 
+    def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
+        """Returns the status to record for a process that has ended. Called once."""
+        del entry
+        return status
+
     def kill_and_measure(self, entry: ProcessEntry) -> CpuUsage | None:
         """Kills a process whose cell has crashed, and returns its total CPU time.
 

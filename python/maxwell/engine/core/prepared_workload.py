@@ -46,6 +46,8 @@ class AdmittedVm(msgspec.Struct, frozen=True):
 
     backend: str
     is_emulated: bool
+    dumped_bytes: int = 0
+    """The RAM that a snapshot writes and scans even if it is not resident."""
 
 
 class PreparedWorkload(msgspec.Struct, frozen=True):

@@ -273,7 +273,8 @@ class ProcessEntry:
         assert self.exit_status is not None
         return {
             "never": False,
-            "lost": self.exit_status.outcome == "lost",
+            "lost": self.exit_status.outcome == "lost"
+            and self.exit_status.cause != "results_missing",
             "on-failure": self.has_failed and self.attempts.failures < self.config.retries,
             "always": True,
         }[self.config.restart]

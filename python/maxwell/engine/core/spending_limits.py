@@ -148,6 +148,13 @@ def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
     return None if entry.calls is None else entry.calls.stop_status(now_ns)
 
 
+def pause_reserve_spent(credits: int) -> ExitStatus:
+    """Returns the exit status of a paused job whose rent has used up its reserve."""
+    return out_of_funds(
+        f"its pause reserve of {format_energy(credits)} ran out before it was funded"
+    )
+
+
 def _has_spent_pause_reserve(entry: ProcessEntry) -> bool:
     return entry.pause_reserve_credits > 0 and entry.slot is not None and entry.slot.rent_unpaid > 0
 
@@ -185,8 +192,7 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     ):
         entry.limit_reached, limit = True, _at_limit(entry, limit_uj)
     elif status.outcome == "bankrupt" and _has_spent_pause_reserve(entry):
-        reserve = format_energy(entry.pause_reserve_credits)
-        limit = out_of_funds(f"its pause reserve of {reserve} ran out before it was funded")
+        limit = pause_reserve_spent(entry.pause_reserve_credits)
     else:
         if calls is not None and status.outcome == "finished" and not status.exit_code:
             calls.on_success()

@@ -36,6 +36,7 @@ class DirectScheduler:
     Attributes:
         entry: the command, set when it is placed.
         readable: the descriptors that ended the last `wait`.
+        overrun_max_uj: the total energy that the command may use beyond its balance.
     """
 
     entry: ProcessEntry
@@ -48,6 +49,7 @@ class DirectScheduler:
         self.has_power_cap: Final = has_power_cap
         self.slot: Final = CommandSlot(pid=PID)
         self.readable: list[int] = []
+        self.overrun_max_uj = 0
         self._poller = select.poll()
         self._supervisor_ns = 0
         self._epoch_ns = 0
@@ -129,9 +131,12 @@ class DirectScheduler:
         """Returns two limits on cumulative CPU time, in nanoseconds.
 
         At the first limit, the command's funds run out. At the second, a shutdown warning is due.
-        The second limit is 0 under a power cap.
+        The second limit is 0 under a power cap and during an overrun.
         """
         slot, power_mw = self.slot, self._tariff.power_mw
+        if self.overrun_max_uj:
+            left_uj = max(0, self.overrun_max_uj - slot.uncollected_uj)
+            return slot.affordable_ns(power_mw, slot.purse + left_uj), 0
         if self.has_power_cap:
             # Reserve one second of rent, so that the command survives until its next income.
             return slot.affordable_ns(power_mw, max(0, slot.purse - self._rent_per_second())), 0

@@ -133,6 +133,9 @@ class DirectDriver(CommandDriver):
     def destroy(self, entry: ProcessEntry) -> None:
         """Does nothing: the command's processes have exited, and the runner owns the supervisor."""
 
+    def close(self) -> None:
+        """Releases the driver's own resources."""
+
     def poll(self) -> None:
         """Handles the supervisor's reports, then checks the deadlines."""
         engine, monitor, entry = self._engine, self.monitor, self._scheduler.entry
@@ -182,16 +185,18 @@ class DirectDriver(CommandDriver):
     def _check_funds(self, entry: ProcessEntry) -> None:
         """Stops the command if its budget is nearly spent, or if it cannot pay for its memory."""
         scheduler, monitor = self._scheduler, self.monitor
+        now_ns = self._engine.clock.elapsed_ns
         if scheduler.has_power_cap:
             if scheduler.owes_rent():
-                monitor.kill(out_of_funds("ran out of credits for memory rent"))
+                monitor.cut_off(out_of_funds("ran out of credits for memory rent"), now_ns)
             return
         budget, balance = entry.funds_credits, scheduler.balance
         if balance <= (reserve := shutdown_reserve(entry, budget)):
-            monitor.terminate(budget_used(budget, reserve), self._engine.clock.elapsed_ns)
+            monitor.terminate(budget_used(budget, reserve), now_ns)
         if scheduler.is_spent:
             held = f" except {format_energy(balance)} reserved for sub-budgets" if balance else ""
-            monitor.kill(out_of_funds(f"used all of its {format_energy(budget)} budget{held}"))
+            status = out_of_funds(f"used all of its {format_energy(budget)} budget{held}")
+            monitor.cut_off(status, now_ns)
 
     def _send_signals(self) -> None:
         self._supervisor.signal_tree(self.monitor.take_signals())

@@ -123,6 +123,11 @@ class CommandMonitor:
         self._set_status(status)
         self._signals.append(signal.SIGKILL)
 
+    def cut_off(self, status: ExitStatus, now_ns: int) -> None:
+        """Ends a command that has no funds left."""
+        del now_ns
+        self.kill(status)
+
     def request_stop(self, status: ExitStatus, now_ns: int) -> None:
         """Handles a kill request: gracefully the first time, forcibly the second."""
         if self._stop_requested or self.returncode is not None or self.is_done:

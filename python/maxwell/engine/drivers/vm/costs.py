@@ -21,6 +21,9 @@ SNAPSHOT_CPU_NS: Final = 100_000_000
 """CPU time to write or restore a snapshot, apart from the guest's memory."""
 SNAPSHOT_NS_PER_BYTE: Final = 4
 """CPU time to write and hash each resident byte. Measured: 0.4 s for 173 MiB, 1.8 s for 465."""
+DUMP_NS_PER_BYTE: Final = 3
+"""CPU time for each byte of RAM under Firecracker, which writes all of it. Writing and scanning
+zeros took 1.5 ns; the rest allows for the monitor's page faults."""
 
 
 def shutdown_credits(memory_bytes: int, power_mw: int, cores: int, price_ppm: int = PPM) -> int:
@@ -35,9 +38,16 @@ def shutdown_credits(memory_bytes: int, power_mw: int, cores: int, price_ppm: in
     )
 
 
-def snapshot_credits(memory_bytes: int, power_mw: int, price_ppm: int = PPM) -> int:
-    """Returns the cost of writing a VM to disk. Restoring it costs no more."""
-    return _credits(SNAPSHOT_CPU_NS + SNAPSHOT_NS_PER_BYTE * memory_bytes, power_mw, price_ppm)
+def snapshot_credits(
+    memory_bytes: int, dumped_bytes: int, power_mw: int, price_ppm: int = PPM
+) -> int:
+    """Returns the cost of writing a VM to disk. Restoring it costs no more.
+
+    >>> [snapshot_credits(150 << 20, dumped, 3_200) // 10**6 for dumped in (0, 10 << 30)]
+    [2, 105]
+    """
+    cpu_ns = SNAPSHOT_NS_PER_BYTE * memory_bytes + DUMP_NS_PER_BYTE * dumped_bytes
+    return _credits(SNAPSHOT_CPU_NS + cpu_ns, power_mw, price_ppm)
 
 
 def sync_credits(power_mw: int, price_ppm: int = PPM) -> int:

@@ -15,7 +15,10 @@ from maxwell.engine.drivers.vm.launch_setup import (
     prepare_machine,
     runner_launch,
 )
+from maxwell.engine.drivers.vm.overrun import allowance_uj, overrun_limit_uj
+from maxwell.engine.drivers.vm.results import VmResults
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
+from maxwell.errors import VmError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
-    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.vm.launch import PreparedVm
 
@@ -34,6 +37,7 @@ class DirectVmDriver(DirectDriver):
     name = "vm"
     monitor_type = VmMonitor
     _prepared: PreparedVm
+    _results: VmResults | None = None
 
     def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Finds or builds the image and the template, before the run's clock starts."""
@@ -61,13 +65,46 @@ class DirectVmDriver(DirectDriver):
         services = open_vm_services(
             entry, self._calls, command.environ, cwd=cwd, confinement=command.confinement
         )
+        try:
+            self._results = VmResults(entry, cwd)
+        except OSError as error:
+            raise VmError(
+                f"failed to create the VM's disk: {error}",
+                hint="free some disk space, or set MAXWELL_VM_DIR to another directory",
+            ) from error
+        self._results.monitor, disk = self._vm_monitor, self._results.disk.path
         return runner_launch(
-            entry, self._prepared, services, cwd=cwd, confinement=command.confinement
+            entry, self._prepared, services, cwd=cwd, confinement=command.confinement, disk=disk
         )
+
+    @property
+    def _vm_monitor(self) -> VmMonitor:
+        assert isinstance(self.monitor, VmMonitor)
+        return self.monitor
+
+    def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
+        del entry
+        results, self._results = self._results, None
+        return status if results is None else results.settle(self._engine, status)
+
+    def close(self) -> None:
+        """Releases the disk of a run that an exception has ended."""
+        if self._results is not None:
+            self._results.disk.keep()
 
     def _check_funds(self, entry: ProcessEntry) -> None:
         self._update_reserve(entry)
         super()._check_funds(entry)
+        monitor, scheduler = self._vm_monitor, self._scheduler
+        if monitor.is_finishing:
+            limit_uj = overrun_limit_uj(entry, scheduler.power_mw)
+            scheduler.overrun_max_uj = allowance_uj(limit_uj, scheduler.power_mw)
+            monitor.check_overrun(scheduler.slot.uncollected_uj, limit_uj)
+
+    def _send_signals(self) -> None:
+        super()._send_signals()
+        if self._vm_monitor.take_finish_request():
+            self._supervisor.send_to_runner("finish")
 
     def _update_reserve(self, entry: ProcessEntry) -> None:
         scheduler = self._scheduler

@@ -28,7 +28,13 @@ from maxwell.engine.drivers.vm.launch_setup import (
     runner_launch,
     verify_checkpoint,
 )
-from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, VmMonitor, restore_failure
+from maxwell.engine.drivers.vm.results import VmResults
+from maxwell.engine.drivers.vm.state_machine import (
+    COPY_NS_MAX,
+    VM_GRACE_NS,
+    VmMonitor,
+    restore_failure,
+)
 from maxwell.engine.drivers.vm.suspension import (
     Hold,
     Market,
@@ -95,7 +101,7 @@ class VmDriver(ProcessDriver):
 
     name = "vm"
     monitor_type = VmMonitor
-    drain_ns = VmMonitor.grace_ns
+    drain_ns = VM_GRACE_NS + COPY_NS_MAX
 
     def __init__(
         self,
@@ -122,6 +128,7 @@ class VmDriver(ProcessDriver):
         )
         self._checkpoints = checkpoints
         self._vms: dict[int, _Vm] = {}
+        self._disks: dict[int, VmResults] = {}
         self._pending: dict[int, _PendingStart] = {}
         self._results = ResultQueue[tuple[int, _Prepared | OSError | MaxwellError]]()
         self._pool = BackgroundPool()
@@ -174,13 +181,16 @@ class VmDriver(ProcessDriver):
             services = open_vm_services(
                 entry, self._calls, environ, cwd=cwd, confinement=confinement
             )
+            results = self._disks[entry.pid] = VmResults(entry, cwd, self._record_prefix)
         except (OSError, MaxwellError) as error:
             self._fail_start(entry, error)
             return
 
         def prepare() -> _Prepared:
             machine = self._find_machine(entry)
-            launch = runner_launch(entry, machine, services, cwd=cwd, confinement=confinement)
+            launch = runner_launch(
+                entry, machine, services, cwd=cwd, confinement=confinement, disk=results.disk.path
+            )
             return _Prepared(admitted_machine(machine), launch)
 
         def submit() -> None:
@@ -254,6 +264,7 @@ class VmDriver(ProcessDriver):
                 self._engine, entry, monitor, tree.supervisor, self._checkpoints
             )
             self._vms[entry.pid] = _Vm(tree, monitor, suspension)
+            self._disks[entry.pid].monitor = monitor
 
     def _remove_tree(self, entry: ProcessEntry) -> None:
         super()._remove_tree(entry)
@@ -278,7 +289,7 @@ class VmDriver(ProcessDriver):
                 left_ns = max(0, left_ns - (earlier.died_ns - earlier.born_ns))
             # The worker kills without a warning, which would lose the guest's files.
             vm.deadline_ns = self._engine.clock.elapsed_ns + left_ns
-            fields["deadline_ns"] = left_ns + VM_GRACE_NS
+            fields["deadline_ns"] = left_ns + self.drain_ns
         pending.ready(fields)
 
     # Suspension.
@@ -321,7 +332,7 @@ class VmDriver(ProcessDriver):
             assert vm is not None
             if error is None:
                 status.is_preserved = True
-                vm.monitor.abort(NODE_SHUTDOWN)
+                vm.monitor.hand_over(NODE_SHUTDOWN)
             elif vm.monitor.is_running and not vm.tree.is_over:
                 vm.monitor.warn(error.message)
                 self._engine.warn(error.message)
@@ -346,12 +357,17 @@ class VmDriver(ProcessDriver):
         entry = vm.tree.entry
         if not entry.is_scheduled or vm.tree.is_over:
             return
-        slot = self._engine.settle(entry)
+        slot, now_ns = self._engine.settle(entry), self._engine.clock.elapsed_ns
+        if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
+            vm.monitor.terminate(ExitStatus("deadline", "timeout", "reached its deadline"), now_ns)
+        vm.monitor.tick(now_ns)
         if slot.pid == entry.pid:  # Otherwise the worker has not yet registered the VM.
             has_capacity = not vm.suspension.is_due or self._has_snapshot_capacity()
             vm.suspension.update(slot, Market(self._tariff.power_mw, self._rival_ppm, has_capacity))
         entry.warnings += vm.monitor.take_warnings()
         self._apply(vm.tree)
+        if not vm.tree.is_over and vm.monitor.take_finish_request():
+            vm.tree.supervisor.send_to_runner("finish")
 
     def _has_snapshot_capacity(self) -> bool:
         slots = (
@@ -395,11 +411,7 @@ class VmDriver(ProcessDriver):
             entry.shutdown_credits = shutdown_credits(
                 slot.memory_bytes, self._tariff.power_mw, cores, slot.price_ppm
             )
-        if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
-            tree.monitor.terminate(
-                ExitStatus("deadline", "timeout", "reached its deadline"), now_ns
-            )
-        elif vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.
+        if vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.
             super()._check_limits(tree, now_ns)
 
     def drain(self, status: ExitStatus) -> bool:
@@ -417,6 +429,11 @@ class VmDriver(ProcessDriver):
         if (vm := self._vms.get(entry.pid)) is not None:
             self._update(vm)
 
+    def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
+        """Keeps the disk and fails the job if its files did not all reach the host."""
+        results = self._disks.pop(entry.pid, None)
+        return status if results is None else results.settle(self._engine, status)
+
     def destroy(self, entry: ProcessEntry) -> None:
         """Kills the VM and deletes its checkpoint."""
         self._pending.pop(entry.pid, None)
@@ -430,4 +447,6 @@ class VmDriver(ProcessDriver):
     def close(self) -> None:
         self._pool.cancel()
         super().close()
+        while self._disks:
+            self._disks.popitem()[1].disk.keep()
         self._results.close()

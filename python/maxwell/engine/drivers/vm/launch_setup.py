@@ -1,7 +1,6 @@
 """Prepares a VM and its runner, the same way in every mode.
 
-Only this module uses `maxwell.vm`. It imports that package on demand, so that a daemon without VMs
-never loads it.
+`maxwell.vm` is imported on demand, so that a daemon without VMs does not load it.
 """
 
 from __future__ import annotations
@@ -33,8 +32,10 @@ def prepare_machine(
     Raises:
         MaxwellError: the VM cannot run on this host.
     """
+    from maxwell.vm.kept_disks import expire_disks
     from maxwell.vm.launch import prepare_vm
 
+    expire_disks()
     return prepare_vm(spec, vcpus=vcpus, cwd=cwd, progress=progress)
 
 
@@ -59,7 +60,8 @@ def has_manifest(checkpoint: Path) -> bool:
 def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
     """Returns workload metadata that identifies a VM by the digest of its image."""
     machine = prepared.machine
-    backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated)
+    dumped_bytes = machine.memory_mib << 20 if machine.backend.monitor == "firecracker" else 0
+    backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated, dumped_bytes)
     return admitted_image(machine.image_digest, backend)
 
 
@@ -102,6 +104,7 @@ def runner_launch(
     *,
     cwd: str,
     confinement: Confinement | None,
+    disk: Path,
 ) -> LaunchSpec:
     """Returns the runner to execute. Lists every shared file, and may run on any thread.
 
@@ -122,6 +125,7 @@ def runner_launch(
         network=services.network,
         sockets=services.sockets,
         checkpoint=entry.vm.checkpoint,
+        disk=disk,
     )
     return LaunchSpec(
         launch.argv, launch.environ, services.environ, launch.memory_max, launch.runner_spec

@@ -2,7 +2,7 @@
 
 A VM is suspended while it is broke (`on_broke = "pause"`), or while the daemon holds it for a move
 or a restart. The runner does the work and is frozen with its job, so this module also sets the
-job's pause reserve and its bid.
+job's pause reserve, its allowed overrun and its bid.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ import secrets
 import shutil
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from maxwell.engine.core.process_state import PAUSED_STATE
+from maxwell.engine.core.process_state import PAUSED_STATE, STATES
+from maxwell.engine.core.spending_limits import out_of_funds, pause_reserve_spent
 from maxwell.engine.drivers.vm.costs import snapshot_credits, sync_credits
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
+from maxwell.engine.drivers.vm.overrun import CopyFunds, allowance_uj, overrun_limit_uj
 from maxwell.engine.subsystems.pause_reserve import rent_reserve
 from maxwell.errors import VmError
 from maxwell.units import NS_PER_S, PPM
@@ -106,6 +108,9 @@ class Suspension:
         self._snapshot_credits = 0
         self._sync_credits = 0
         self._has_raised_bid = False
+        self._dumped_bytes = 0 if entry.admitted.vm is None else entry.admitted.vm.dumped_bytes
+        self._copy_funds = CopyFunds(engine, entry)
+        self._overrun_max_uj: int | None = None
         if self._vm.checkpoint is not None:
             monitor.phase = "suspended" if self._is_dormant else "resuming"
 
@@ -128,7 +133,7 @@ class Suspension:
     def spawn_fields(self, power_mw: int) -> dict[str, object]:
         """Returns the pause reserve with which the VM is registered with its worker."""
         memory_bytes = self._vm.checkpoint_bytes + MONITOR_BYTES
-        self._snapshot_credits = snapshot_credits(memory_bytes, power_mw)
+        self._snapshot_credits = snapshot_credits(memory_bytes, self._dumped_bytes, power_mw)
         self._sync_credits = sync_credits(power_mw)
         self._entry.pause_reserve_credits = self._pause_reserve()
         return {"pause_reserve": self._entry.pause_reserve_credits}
@@ -168,9 +173,13 @@ class Suspension:
         monitor, now_ns = self._monitor, self._engine.clock.elapsed_ns
         if monitor.phase == "running" and not self.is_due:
             self._snapshot_credits = snapshot_credits(
-                slot.memory_bytes, market.power_mw, slot.price_ppm
+                slot.memory_bytes, self._dumped_bytes, market.power_mw, slot.price_ppm
             )
             self._sync_credits = sync_credits(market.power_mw, slot.price_ppm)
+        if slot.rent_unpaid:  # The worker leaves this to the driver, so that the files are saved.
+            reserve = self._rent_reserve()
+            no_rent = out_of_funds("ran out of credits for memory rent")
+            monitor.cut_off(pause_reserve_spent(reserve) if reserve else no_rent, now_ns)
         self._check_funds(slot, now_ns)
         if monitor.phase != "suspended" and self.hold is not None:
             if not monitor.is_running:
@@ -183,8 +192,8 @@ class Suspension:
             self._update_suspended(slot)
         elif monitor.phase == "running" and self.is_due and market.has_capacity:
             self._suspend()
-        self._send_reserve()
         self._send_bid(slot, market)
+        self._send_reserve(self._allow_overrun(slot, market.power_mw))
         self._vm.state = "running" if monitor.has_run else ""
         if monitor.phase == "suspended":
             self._vm.state = "suspended" if self.hold is None else "held"
@@ -194,10 +203,10 @@ class Suspension:
         if not monitor.is_running:
             is_handed_over = self.is_handed_over
             self.release("it is exiting")
-            if is_handed_over or self._balance() < self._snapshot_credits:
-                monitor.stop_now()
-            else:
-                self._resume()
+            if is_handed_over:
+                monitor.hand_over()
+            elif not monitor.is_done:
+                self._resume()  # The guest may have written files since its last copy.
         elif self._is_dormant and slot.memory_bytes > RESTORING_BYTES:
             self._resume()  # The runner got too far before its worker froze it.
         elif self.hold is not None:
@@ -257,7 +266,7 @@ class Suspension:
 
     def _cannot_pay(self, slot: Slot, market: Market) -> bool:
         # The estimate is generous, and a failed attempt loses less than a needless refusal.
-        least = snapshot_credits(slot.memory_bytes, market.power_mw) // 2
+        least = snapshot_credits(slot.memory_bytes, self._dumped_bytes, market.power_mw) // 2
         return self._balance() < least and not self._is_refilled()
 
     def _rent_reserve(self) -> int:
@@ -283,20 +292,35 @@ class Suspension:
         if not reserve:
             return 0
         if self.has_priority:
-            return 1  # An unfinished snapshot would leave the VM paying for all of its memory.
+            # An unfinished snapshot would leave the VM paying for all of its memory.
+            return max(1, reserve // 2) if self._overrun_max_uj else 1
         if self._vm.is_broke:
             return self._resume_threshold()
         return reserve + self._snapshot_fund()
 
-    def _send_reserve(self) -> None:
-        entry, credits = self._entry, self._pause_reserve()
-        if credits != entry.pause_reserve_credits:
+    def _allow_overrun(self, slot: Slot, power_mw: int) -> int:
+        """Returns the total energy that the VM may leave unpaid, in µJ."""
+        monitor, limit_uj = self._monitor, overrun_limit_uj(self._entry, power_mw)
+        if monitor.is_finishing:
+            monitor.check_overrun(slot.uncollected_uj, limit_uj)
+            return self._copy_funds.update(power_mw, is_starved=STATES.get(slot.state) == "broke")
+        # A snapshot may cost more than its estimate. Half of the limit is left for the files.
+        is_pausing = self.has_priority and monitor.has_run and self._rent_reserve()
+        if is_pausing and not self._entry.config.is_tenant and slot.uncollected_uj < limit_uj // 2:
+            return allowance_uj(limit_uj // 2, power_mw)
+        return 0
+
+    def _send_reserve(self, overrun_max_uj: int) -> None:
+        entry, sent_uj, self._overrun_max_uj = self._entry, self._overrun_max_uj, overrun_max_uj
+        credits = self._pause_reserve()
+        if (credits, overrun_max_uj) != (entry.pause_reserve_credits, sent_uj):
             entry.pause_reserve_credits = credits
-            self._engine.send(entry, {"op": "pause_reserve", "pid": entry.pid, "credits": credits})
+            amounts = {"credits": credits, "overrun_max_uj": overrun_max_uj}
+            self._engine.send(entry, {"op": "pause_reserve", "pid": entry.pid, **amounts})
 
     def _send_bid(self, slot: Slot, market: Market) -> None:
         """Raises the bid while the VM is on its way to disk, and restores it afterwards."""
-        entry, is_raised = self._entry, self.has_priority
+        entry, is_raised = self._entry, self.has_priority and not self._monitor.is_finishing
         if is_raised or self._has_raised_bid:
             bid_ppm = self._snapshot_bid(slot, market) if is_raised else entry.current_bid_ppm
             self._engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": bid_ppm})
@@ -309,7 +333,7 @@ class Suspension:
         """
         quota_ppm = self._entry.thermal_quota_ppm
         floor_ppm = self._engine.config.reserve_ppm * PPM // max(1, quota_ppm)
-        cost = snapshot_credits(slot.memory_bytes, market.power_mw)
+        cost = snapshot_credits(slot.memory_bytes, self._dumped_bytes, market.power_mw)
         affordable_ppm = self._balance() * PPM // max(1, cost)
         if quota_ppm < PPM:
             floor_ppm *= 2  # The thermal price may still be rising.

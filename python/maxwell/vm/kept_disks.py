@@ -1,0 +1,153 @@
+"""Creates, keeps and expires the directories that hold VMs' disks.
+
+The engine locks a directory's record while its job lives. A directory without that lock is *kept*,
+so a crash needs no cleanup to preserve it. Keeping writes no data, because the host's disk may be
+full: it renames the record, whose modification time then starts the retention period.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import re
+import secrets
+import shutil
+import time
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from maxwell.util.file_locks import is_locked
+from maxwell.vm.storage import vm_directory
+
+RETENTION_DAYS: Final = 7
+GROUP_DISKS_MAX: Final = 8
+"""The disks kept for one tenant or restarting job, which could otherwise fill the host's disk."""
+_RETENTION_S: Final = RETENTION_DAYS * 86_400
+_LIVE: Final = "job.json"
+_KEPT: Final = "kept.json"
+
+
+class DiskOwner(msgspec.Struct, frozen=True, kw_only=True):
+    """The job that a disk belongs to."""
+
+    job: str
+    directory: str
+    """The job's working directory on the host."""
+    attempt: str = ""
+    """Identifies the process to a daemon that recovers from a crash."""
+    upload: str = ""
+    """The ID of a remote client's working directory."""
+    group: str = ""
+    """Disks with the same group share `GROUP_DISKS_MAX`."""
+
+
+class KeptDisk(NamedTuple):
+    """The disk of a job that ended before its files were copied back."""
+
+    path: Path
+    owner: DiskOwner
+    expires_s: float
+
+    def remove(self) -> None:
+        shutil.rmtree(self.path, ignore_errors=True)
+
+
+class LiveDisk:
+    """The disk directory of a running job.
+
+    Raises:
+        OSError: the directory cannot be created.
+    """
+
+    def __init__(self, owner: DiskOwner) -> None:
+        name = re.sub(r"[^\w-]", "_", owner.job, flags=re.ASCII).lstrip("-")[-64:] or "vm"
+        self.path: Final = disks_directory() / f"{name}-{secrets.token_hex(4)}"
+        self._lock: int | None = None
+        self.path.mkdir(mode=0o700, parents=True)
+        try:
+            draft = self.path / "draft.json"
+            draft.write_text(json.dumps(msgspec.to_builtins(owner)))
+            self._lock = os.open(draft, os.O_RDWR)
+            fcntl.flock(self._lock, fcntl.LOCK_EX)
+            draft.rename(self.path / _LIVE)
+        except OSError:
+            self.remove()
+            raise
+
+    def keep(self) -> bool:
+        """Releases the directory; returns False, and deletes it, if it has nothing to recover."""
+        is_kept = _keep(self.path)
+        self.release()
+        return is_kept
+
+    def remove(self) -> None:
+        shutil.rmtree(self.path, ignore_errors=True)
+        self.release()
+
+    def release(self) -> None:
+        """Unlocks the directory, as a crash would."""
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+
+def disks_directory() -> Path:
+    """Returns the parent of all disk directories. It may not exist yet."""
+    parent = vm_directory()
+    if parent.exists() and not os.access(parent, os.W_OK):
+        import platformdirs
+
+        parent = Path(platformdirs.user_data_dir("maxwell"), "vm")
+    return parent / "disks"
+
+
+def kept_disks() -> list[KeptDisk]:
+    """Returns the kept disks, newest first, including those that a crash has just left."""
+    disks: list[KeptDisk] = []
+    for path in _directories():
+        with suppress(OSError):
+            if not is_locked(path / _LIVE):
+                _keep(path)
+        for record in (path / _KEPT, path / _LIVE):  # A full disk can prevent the rename.
+            with suppress(OSError, ValueError, msgspec.ValidationError):
+                if record.name == _KEPT or not is_locked(record):
+                    owner = msgspec.convert(json.loads(record.read_bytes()), DiskOwner)
+                    disks.append(KeptDisk(path, owner, record.stat().st_mtime + _RETENTION_S))
+    return sorted(disks, key=lambda disk: -disk.expires_s)
+
+
+def expire_disks() -> None:
+    """Deletes the disks that have expired or exceed their group's limit."""
+    now_s, counts = time.time(), Counter[str]()
+    for disk in kept_disks():
+        counts[group := disk.owner.group] += 1
+        if disk.expires_s < now_s or (group and counts[group] > GROUP_DISKS_MAX):
+            disk.remove()
+    for path in _directories():  # An interrupted creation or removal leaves no record.
+        with suppress(OSError):
+            has_record = (path / _LIVE).exists() or (path / _KEPT).exists()
+            if not has_record and path.stat().st_mtime + _RETENTION_S < now_s:
+                shutil.rmtree(path)
+
+
+def _directories() -> list[Path]:
+    with suppress(OSError):
+        return list(disks_directory().iterdir())
+    return []
+
+
+def _keep(path: Path) -> bool:
+    from maxwell.vm.disk.directory import is_recoverable
+
+    if not is_recoverable(path):
+        shutil.rmtree(path, ignore_errors=True)
+        return False
+    with suppress(OSError):
+        os.utime(path / _LIVE)
+        (path / _LIVE).rename(path / _KEPT)
+    return True
