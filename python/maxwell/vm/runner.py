@@ -106,20 +106,20 @@ class Runner:
         launch = self._launch
         if launch.connections is not None and self._read_request() != ("resume",):
             self._become_placeholder(launch)
-        with self._monitor:
+        try:
+            self._start()
             try:
-                self._start()
-                try:
-                    return self._finish(self._serve())
-                except (MaxwellError, _SignalledError):
-                    self._report_missing()
-                    raise
-                finally:
-                    self._session.transfer.close()
-            except OSError as error:
-                name = f": {error.filename}" if error.filename else ""
-                raise VmError(f"failed to run the VM: {error.strerror}{name}") from error
+                return self._finish(self._serve())
+            except (MaxwellError, _SignalledError):
+                self._report_missing()
+                raise
             finally:
+                self._session.transfer.close()
+        except OSError as error:
+            name = f": {error.filename}" if error.filename else ""
+            raise VmError(f"failed to run the VM: {error.strerror}{name}") from error
+        finally:
+            with self._monitor:
                 self.report("stopping")
 
     def report(self, *texts: str) -> None:
@@ -129,36 +129,64 @@ class Runner:
 
     def _start(self) -> None:
         spec, state = self._spec, SessionState()
-        timeout = ActiveTimeout(BOOT_TIMEOUT_S, "start")
         hold_image(spec.machine.root)
-        snapshot = Path(spec.checkpoint or spec.template)
         if spec.checkpoint:
+            snapshot = Path(spec.checkpoint)
             self._command = checkpoint.verify_snapshot(snapshot).command
             data = (snapshot / checkpoint.SESSION).read_bytes()
             state = msgspec.convert(json.loads(data), SessionState, str_keys=True)
-        # A template can be evicted between preparation and start.
-        exists = snapshot.name and (snapshot / checkpoint.MANIFEST).exists()
-        source = snapshot if exists else None
-        self._monitor.start(source, timeout, prepare_disk(spec, source))
-        session = self._session = Session(self._monitor, spec, self._command, state)
+            self._start_monitor(snapshot, state)
+        else:
+            for text in spec.warnings:
+                self.report("warning", text)
+            if not self._restore_template(state):
+                self._start_monitor(None, state)
+            self._session.start()
+        timeout = ActiveTimeout(BOOT_TIMEOUT_S, "start")
+        self._wait_until(lambda: state.start_errno is not None, timeout)
+        if state.start_errno:
+            raise _exec_error(self._command.argv[0], state.start_errno)
+        self.report("running")
+
+    def _restore_template(self, state: SessionState) -> bool:
+        """Returns False if the template has been evicted, or the monitor rejects it."""
+        spec, template = self._spec, Path(self._spec.template)
+        if not (spec.template and (template / checkpoint.MANIFEST).exists()):
+            return False
+        try:
+            self._start_monitor(template, state)
+        except FileNotFoundError:
+            pass  # Another runner has just discarded it.
+        except VmError as error:
+            if error.code != "MX2100":
+                raise
+            from maxwell.vm.templates import discard_template
+
+            discard_template(template)
+            self.report("warning", f"booted, because its template was rejected: {error.message}")
+        else:
+            return True
+        self._monitor.close()
+        self._monitor = create_monitor(spec.machine, spec.sandbox)
+        return False
+
+    def _start_monitor(self, snapshot: Path | None, state: SessionState) -> None:
+        """Boots or restores the VM, and wakes its agent."""
+        spec, timeout = self._spec, ActiveTimeout(BOOT_TIMEOUT_S, "start")
+        self._monitor.start(snapshot, timeout, prepare_disk(spec, snapshot))
+        self._session = Session(self._monitor, spec, self._command, state)
         if spec.checkpoint:
             # The command stays frozen until WAKE, so it can never run twice from this state.
-            (snapshot / checkpoint.MANIFEST).unlink()
-            shutil.rmtree(snapshot, ignore_errors=True)
-            session.restore(self._launch.connections)
+            Path(spec.checkpoint, checkpoint.MANIFEST).unlink()
+            shutil.rmtree(spec.checkpoint, ignore_errors=True)
+            self._session.restore(self._launch.connections)
         for number in _SIGNALS:
             if signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, lambda number, frame: None)
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         self._wake(timeout)
-        if not spec.checkpoint:
-            if not exists:
-                self._wake(timeout)  # The first WAKE's time was out of date by the end of the boot.
-            session.start()
-        self._wait_until(lambda: state.start_errno is not None, timeout)
-        if state.start_errno:
-            raise _exec_error(self._command.argv[0], state.start_errno)
-        self.report("running")
+        if snapshot is None:
+            self._wake(timeout)  # The first WAKE's time was out of date by the end of the boot.
 
     def _wake(self, timeout: ActiveTimeout) -> None:
         channel = self._session.channel
