@@ -48,7 +48,9 @@ class Trial:
         (root / "here").mkdir()
 
     def daemon(self):
-        return DaemonProcess(self.root / "here/node", "--budget", "100kJ")
+        node = DaemonProcess(self.root / "here/node", "--budget", "100kJ")
+        node.minted *= 100
+        return node
 
     def submit(self, node, count, *, idle_s=0, funds="10kJ"):
         command = ["sh", "-c", WRITE, str(count), str(idle_s)]

@@ -172,7 +172,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
 def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanation:
     """Explains a process's outcome from its record and history."""
     spending, income = _rates(process, history)
-    if process.metered_by:
+    if process.metered_by or process.vm:
         rule, facts = (
             explain_linux_process.rule(process),
             explain_linux_process.what_happened(process),

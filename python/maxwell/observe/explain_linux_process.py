@@ -79,15 +79,17 @@ def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
     lifetime = format_elapsed(process.died_ns - process.born_ns)
     used, rent = joules(process.energy_uj), joules(process.rent_credits)
+    meter = f" (metered by {process.metered_by})" if process.metered_by else ""
     facts = [
         f"The command ran for {lifetime} and used {used} in {format_elapsed(process.cpu_ns)} of "
-        f"CPU time, including child processes (metered by {process.metered_by}).",
+        f"CPU time, including child processes{meter}.",
         f"Its peak memory was {peak_memory(process)}, and it paid {rent} of "
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
     if vm := process.vm:
         command = vm.command if vm.command.isprintable() else repr(vm.command)[1:-1]
-        facts.insert(0, f"It ran `{command}` in a VM with image {vm.image}, on {vm.backend}.")
+        backend = f", on {vm.backend}" if vm.backend else ""
+        facts.insert(0, f"It ran `{command}` in a VM with image {vm.image}{backend}.")
     if process.energy_basis is not None:
         facts.append(f"Energy: {energy_method(process)}.")
     if process.erased_bits:

@@ -204,7 +204,9 @@ class Runner:
                     case ("suspend", bytes(directory)):
                         self._suspend(Path(os.fsdecode(directory)))
                     case ("finish",):
-                        self._signal(signal.SIGKILL, SignalTarget.ALL)
+                        # ALL sends only SIGTERM. The agent kills what outlives the command.
+                        self._signal(signal.SIGKILL, SignalTarget.GROUP)
+                        self._signal(signal.SIGKILL, SignalTarget.MAIN)
                     case _:
                         self.report("running")
             if session.is_stopped and self._is_stop_requested:
