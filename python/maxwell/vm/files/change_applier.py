@@ -130,6 +130,8 @@ class ChangeApplier:
         size = record.size if record.kind == Kind.FILE else 0
         self._records += 1
         self._bytes += size
+        if record.kind == Kind.PENDING and self._records <= RECORDS_MAX:
+            return
         writers = self._writers.values()
         if (
             self._bytes > self._limit_bytes
