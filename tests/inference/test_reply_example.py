@@ -36,13 +36,14 @@ def check_example(tables, out):
 
 
 @pytest.mark.extended
+@pytest.mark.timeout(900)
 def test_example_with_tiny_models(tmp_path):
     tables = example()
     with tiny_models(tmp_path):
         tables["model"][0]["source"] = str(tmp_path / "tiny")
         tables["model"][1]["source"] = tables["process"][3]["command"][2] = str(tmp_path / "cheap")
-        tables["reward"][0] |= {"pays": "30 J", "rounds": 100}
-        for process, funds in zip(tables["process"], (500, 3, 45, 45), strict=True):
+        tables["reward"][0] |= {"pays": "20 J", "rounds": 100}
+        for process, funds in zip(tables["process"], (500, 3, 30, 30), strict=True):
             process["funds"] = f"{funds} J"
         check_example(tables, tmp_path / "run")
 
