@@ -165,7 +165,7 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         left = joules(process.returned_credits)
         return [f"The command ran out of time with {left} left. Increase `--timeout`."]
     if process.outcome == "out_of_memory" and process.vm:
-        return ["Increase `--memory-max`. Files outside the shared directories and /tmp count too."]
+        return ["Increase `--memory-max`. Files in the VM's /dev/shm count towards it."]
     if process.outcome == "out_of_memory":
         return [
             f"Increase `--memory-max`. Peak memory was {format_bytes(process.memory_bytes_max)}."
