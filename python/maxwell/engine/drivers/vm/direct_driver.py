@@ -85,7 +85,9 @@ class DirectVmDriver(DirectDriver):
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         del entry
         results, self._results = self._results, None
-        return status if results is None else results.settle(self._engine, status)
+        return (
+            status if results is None else results.settle(self._engine, status, is_standalone=True)
+        )
 
     def close(self) -> None:
         """Releases the disk of a run that an exception has ended."""

@@ -54,7 +54,9 @@ class VmResults:
         self.disk: Final = LiveDisk(owner)
         self.monitor: VmMonitor | None = None
 
-    def settle(self, engine: EngineContext, status: ExitStatus) -> ExitStatus:
+    def settle(
+        self, engine: EngineContext, status: ExitStatus, *, is_standalone: bool = False
+    ) -> ExitStatus:
         """Keeps or deletes the disk of a VM that has ended, and returns its final status."""
         entry, monitor = self._entry, self.monitor
         if monitor is None or not monitor.has_unsaved_files:
@@ -68,8 +70,8 @@ class VmResults:
             remedy += f" (on host {os.uname().nodename})"
         text = f"{_MISSING} ({monitor.missing}): {monitor.explain_loss(status)}; {remedy}"
         may_restart = bool(entry.epoch) or entry.config.restart != "never"
-        if may_restart or status.outcome == "lost":
-            engine.warn(f"{entry.name}: {text}")  # The next attempt hides this one's status.
+        if not is_standalone or status.outcome == "lost":
+            engine.warn(f"{entry.name}: {text}")  # A summary or a restart hides the reason.
         if status.outcome == "lost" or (may_restart and status.cause in _RESCHEDULED):
             entry.warnings.append(text)
             return status
