@@ -22,10 +22,10 @@ if "maxwell.cli.api_server_main" in sys.orig_argv:
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     def inject(method):
         original = getattr(JobDirectories, method)
-        def faulty(self, *args):
+        def faulty(self, *args, **options):
             if f"fail-{method}" in str(args):
                 raise KeyError("injected")
-            return original(self, *args)
+            return original(self, *args, **options)
         setattr(JobDirectories, method, faulty)
     for method in ("unpack", "save", "write_back"):
         inject(method)

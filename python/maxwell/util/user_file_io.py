@@ -41,11 +41,13 @@ def read_file(path: Path, bytes_max: int) -> bytes:
     Raises:
         OSError: the read failed; EINVAL for a non-regular file, EFBIG if it is too large.
     """
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
-    with os.fdopen(descriptor, "rb") as file:
-        existing = os.fstat(descriptor)
-        if stat.S_ISDIR(existing.st_mode):
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
+
+    def opener(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NONBLOCK | os.O_NOCTTY)
+
+    # Unlike `os.fdopen`, this closes the descriptor when it rejects a directory.
+    with open(path, "rb", opener=opener) as file:
+        existing = os.fstat(file.fileno())
         if not stat.S_ISREG(existing.st_mode):
             raise OSError(errno.EINVAL, "not a regular file", str(path))
         # The file may grow while it is read, and procfs files report a size of zero.
