@@ -119,7 +119,9 @@ def main(arguments: list[str] | None = None) -> int:
     OUT.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as directory:
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-            archive.extractall(directory, filter="data")
+            # Python has extraction filters since 3.11.4, and Debian 12 has 3.11.2.
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(directory)  # noqa: S202 - its digest has been verified
         root = Path(directory) / "lua-5.4.4" / "src"
         # Including WASI's setjmp.h is a compile error. It is unused, so stub it out.
         (root / "setjmp.h").write_text("")
