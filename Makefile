@@ -31,8 +31,8 @@ unexport PYTHONPATH PYTHONHOME
 # Without a bytecode cache, every pytest worker recompiles all test modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-# The first interpreter that is Python 3.11 or later.
-HOST_PYTHON := $(shell for p in python3.11 python3 python3.12 python3.13 python3.14; do \
+# The first interpreter that is Python 3.11 or later. Set PYTHON to try another one first.
+HOST_PYTHON := $(shell for p in $(PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
 	"$$p" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
 
 RUST_SOURCES := $(shell find crates -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
@@ -211,7 +211,7 @@ test-system:
 TEST_VM_DIR = $(or $(MAXWELL_VM_DIR),$(CURDIR)/.cache/maxwell-vm)
 .PHONY: test-vm-setup
 test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM image for tests.
-	@.ci/system-packages qemu mkfs.erofs skopeo umoci zstd
+	@.ci/system-packages qemu mkfs.erofs mkfs.ext4 skopeo umoci zstd
 	@.ci/docker-registry
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing >/dev/null
 

@@ -15,6 +15,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tarfile
 import tomllib
 import zipfile
@@ -162,6 +163,8 @@ def shell_environment(environment: Path, home: Path) -> dict[str, str]:
         "PIP_CACHE_DIR": os.environ.get("PIP_CACHE_DIR") or str(caches / "pip"),
         "PIP_CONSTRAINT": str(REPOSITORY / "requirements/run.txt"),
         "ZIG_GLOBAL_CACHE_DIR": str(caches / "zig"),
+        # The cache's keys contain the path of the library's sources, which are the same everywhere.
+        "ZIG_LIB_DIR": str(Path(sysconfig.get_path("purelib"), "ziglang/lib")),
     }
     assert shutil.which("cargo", path=variables["PATH"]) is None
     return variables
@@ -209,7 +212,8 @@ def test_sdist_has_all_sources_and_no_build_output(tmp_path: Path) -> None:
     (archive,) = (REPOSITORY / "dist").glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         names = {name.partition("/")[2] for name in tar.getnames()}
-        tar.extractall(tmp_path / "unpacked", filter="data")
+    (tmp_path / "unpacked").mkdir()
+    subprocess.run(["tar", "-xf", archive, "-C", tmp_path / "unpacked"], check=True)
     # The agent compiles from the unpacked archive only if its workspace matches Cargo.lock.
     (source,) = (tmp_path / "unpacked").iterdir()
     subprocess.run([sys.executable, source / "tools/build_agent.py"], check=True)
@@ -245,7 +249,7 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
             env=shell_environment(environment, tmp_path),
             capture_output=True,
             text=True,
-            timeout=3 * HANG_S,  # CI runs this beside the extended tests and a compiler.
+            timeout=3 * HANG_S,  # CI runs this beside the lints and a compiler.
             check=False,
         )
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
