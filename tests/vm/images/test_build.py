@@ -199,7 +199,7 @@ def test_default_image_contents(tmp_path: Path) -> None:
         set -ex
         test "$(id -un)" = root
         test -s /etc/ssl/certs/ca-certificates.crt
-        git init /tmp/repository; pip config get global.break-system-packages
+        git init /tmp/repository; pip config list | grep global.break-system-packages
         python -c 'import ensurepip, venv; assert ensurepip.version()'
         curl --version; awk 'BEGIN {}'; ps; getent hosts localhost
         test -z "$(dpkg --audit)"
