@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.jobs.file_transfer import BLOCK_BYTES, read_blocks
+from maxwell.client.upload_selection import BLOCK_BYTES
+from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.vms.backends import backend_for
 from maxwell.cluster.jobs.vms.checkpoint_store import list_files, new_id
