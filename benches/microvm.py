@@ -265,17 +265,13 @@ def measure_snapshots(directory: Path, runs: int, held_mib: int) -> None:
 
 def measure_copies(directory: Path, runs: int, mib: int) -> None:
     write = f"head -c {mib}M /dev/zero >"
-    copy_in: list[float] = []
     copy_out: list[float] = []
     for _ in range(runs):
-        empty_s = billed_s(directory, "true")
         kept_s = billed_s(directory, "sh", "-c", f"{write}/tmp/data; sync")
         copy_out.append(billed_s(directory, "sh", "-c", f"{write}data") - kept_s)
-        copy_in.append(billed_s(directory, "true") - empty_s)
         (directory / "data").unlink()
-    for name, costs_s in (("in", copy_in), ("out", copy_out)):
-        what = f"throughput of copying a {mib} MiB file {name}, per CPU second"
-        emit(f"vm_copy_{name}_throughput", mib / median(costs_s), "MiB/s", what=what)
+    what = f"throughput of copying a {mib} MiB file out, per CPU second"
+    emit("vm_copy_out_throughput", mib / median(copy_out), "MiB/s", what=what)
 
 
 def command_line_cpu_s(directory: Path) -> float:
