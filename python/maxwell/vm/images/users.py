@@ -34,7 +34,7 @@ def resolve_user(text: str, passwd: bytes, group: bytes) -> Account:
     user_text, _, group_text = text.partition(":")
     users, groups = _entries(passwd), _entries(group)
     uid, entry = _look_up(user_text or "0", users, "user", "/etc/passwd")
-    home = (entry and entry[5]) or "/"
+    home = entry[5] if entry and entry[5] else "/"
     if group_text:  # An explicit group replaces the supplementary groups.
         gid, _ = _look_up(group_text, groups, "group", "/etc/group")
         return Account(uid, gid, (gid,), home)
