@@ -119,7 +119,7 @@ def extract_changes(
             failed.add(path, error)
     for path in missing if deleted is None else missing.intersection(deleted):
         if refusal := writer.filter.refusal(path, 0):
-            writer.report.add(NOT_DELETED, *refusal)
+            writer.report.add(NOT_DELETED, refusal.reason, refusal.path)
         else:
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)
@@ -168,9 +168,9 @@ def _put_changes(
 
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
     if refusal := writer.filter.refusal(path, int(_describe(member)[0])):
-        if refusal.reason == PROTECTED:  # The node then keeps the results.
+        if refusal.is_protected:  # The node then keeps the results.
             raise OSError(errno.EPERM, PROTECTED)
-        writer.report.add(NOT_WRITTEN, *refusal)
+        writer.report.add(NOT_WRITTEN, refusal.reason, refusal.path)
         return
     if "/" in path and not writer.baseline.versions(os.path.dirname(path)):
         # An archive from another program need not list directories.

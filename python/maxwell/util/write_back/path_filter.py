@@ -61,7 +61,7 @@ class PathFilter:
         if kind and (excluded := self.rules.find(path, is_directory=is_directory)):
             return Refusal(EXCLUDED, excluded)
         if self._is_protected(path, is_directory=is_directory):
-            return Refusal(PROTECTED, path)
+            return Refusal(PROTECTED, path, is_protected=True)
         if self._policy.guards_settings and path.partition("/")[0].casefold() == IGNORE_FILE:
             return Refusal("a job cannot change what later jobs receive", IGNORE_FILE)
         return self.git and self.git.refusal(path, kind)

@@ -24,6 +24,8 @@ class Refusal(NamedTuple):
 
     reason: str
     path: str
+    is_protected: bool = False
+    """Whether the entry is a result that belongs at a protected path."""
 
 
 class Report:

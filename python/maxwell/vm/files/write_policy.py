@@ -39,7 +39,8 @@ def admit(writer: WriteBack, record: Record) -> bool:
     refusal = writer.filter.refusal(path, _FILE_TYPES.get(record.kind, stat.S_IFREG))
     if refusal or record.kind == Kind.EXCLUDED:
         outcome = NOT_DELETED if record.kind == Kind.DELETED else NOT_WRITTEN
-        writer.report.add(outcome, *(refusal or Refusal(PROTECTED, path)))
+        shown = refusal or Refusal(PROTECTED, path)
+        writer.report.add(outcome, shown.reason, shown.path)
         return False
     parent, _, name = path.rpartition("/")
     is_marker = name == ".git" or (parent and name in ENVIRONMENT_MARKERS)

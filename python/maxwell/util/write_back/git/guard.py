@@ -166,7 +166,7 @@ class GitGuard:
                 prefix = "/".join(names[:depth])
                 is_new = os.fsencode(prefix) not in self._baseline.copied
                 if directory or name != ".git" or not self._is_writable(prefix, host):
-                    return Refusal(PROTECTED, prefix)
+                    return Refusal(PROTECTED, prefix, is_protected=True)
                 directory, start = host, depth
             elif depth < len(names) and (role := self._role(host)):
                 directory, start, is_new = host if role == "git" else "", depth, False
