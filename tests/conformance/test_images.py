@@ -50,7 +50,7 @@ def test_entry_point_runs_with_the_user_and_directory_of_the_image(mode, image):
 def test_user_writes_results_and_skipped_settings_are_reported(mode, image):
     result = mode.run(image_job("shell", "-c", WRITE_SCRIPT, image=image, user="app"))
     assert (result.run.directory / "home").read_text() == "/home/app\n"
-    assert "WORKDIR /srv" in " ".join((result.done.err + result.done.out).split())
+    assert "WORKDIR /srv" in " ".join((result.done.err + result.done.out.decode()).split())
 
 
 @pytest.mark.slow
