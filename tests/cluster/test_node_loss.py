@@ -104,7 +104,8 @@ class Scenario:
             self.members[home].client.open_account(account, funds=f"{FUNDS} uJ")
         for name, (account, policy) in BATCHES.items():
             (self.root / name).mkdir()
-            terms = {"name": name, "account": account, "restart": policy, "funds": "50 J"}
+            payer = f"{account}@{HOMES[account]}"  # A search for the home skips busy nodes.
+            terms = {"name": name, "account": payer, "restart": policy, "funds": "50 J"}
             command = ["sh", "-c", SCRIPT, str(self.root), name, policy]
             self.entry.client.submit(
                 command, count=self.count, carry=True, cwd=self.root / name, **terms
