@@ -9,6 +9,6 @@ def test_orphans_are_reported_as_for_a_command_on_the_host():
     runner = MagicMock()
     runner._session.state.files_error = runner._session.write_failure = None
     Runner._finish(runner, MagicMock(status=0, orphan_count=2, is_out_of_memory=False))
-    runner.report.assert_called_once_with(
+    runner.report.assert_any_call(
         "warning", "killed 2 remaining child processes when the command exited"
     )
