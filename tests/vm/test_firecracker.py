@@ -246,6 +246,12 @@ def test_old_version_is_rejected(machine, sandbox):
         monitor.start(None, timeout())
 
 
+def test_old_version_resumes_its_snapshots(machine, sandbox, template):
+    backend = msgspec.structs.replace(machine.backend, version="1.8.0")
+    with Firecracker(msgspec.structs.replace(machine, backend=backend), sandbox) as monitor:
+        assert start(monitor, template).process.pid
+
+
 def assert_rejected(api, reason, method, path, **fields):
     with pytest.raises(RequestRejectedError, match=reason):
         api.request(method, path, timeout(), fields)

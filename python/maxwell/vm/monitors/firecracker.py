@@ -65,7 +65,8 @@ class Firecracker(Monitor):
         self, snapshot: Path | None, timeout: ActiveTimeout, disk: Path | None = None
     ) -> None:
         version = self._machine.backend.version
-        if tuple(map(int, version.split("."))) < VERSION_MIN:
+        # A paused VM can resume only with the version that saved it.
+        if snapshot is None and tuple(map(int, version.split("."))) < VERSION_MIN:
             raise VmError(
                 f"Firecracker {version} is too old",
                 code="MX2101",
