@@ -254,12 +254,14 @@ def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
 
 @only_in_vm()
 def test_files_of_a_bankrupt_vm_arrive(mode):
-    write = "trap '' TERM; for i in $(seq 1000); do echo $i > $i.out; echo $i > count; done"
+    write = "trap '' TERM; for i in $(seq 1000); do echo $i > $i.out; echo $i.out; done"
     result = mode.run(shell(f"{write}; while :; do :; done", funds="40J"))
     assert result.record["outcome"] == "bankrupt", result.summary
-    count = int((result.run.directory / "count").read_text() or 0)
-    assert len(list(result.run.directory.glob("*.out"))) >= count
-    assert "exceeded its balance" in " ".join(mode.why(result.run).split())
+    # The processor's speed decides how far the command gets, and whether there is an overrun.
+    for number in map(int, re.findall(rb"(\d+)\.out", result.done.out)):
+        assert (result.run.directory / f"{number}.out").read_text() == f"{number}\n"
+    if int(result.record.get("uncollected_uj", 0)):
+        assert "exceeded its balance" in " ".join(mode.why(result.run).split())
     mode.audit(result.run)
 
 

@@ -7,12 +7,13 @@ import random
 import re
 import signal
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
 from daemon.daemon_process import DaemonProcess
 from daemon.test_vm_restart import assert_audit_passes, descendants, lines
+from maxwell.errors import NodeError
 from maxwell.vm.kept_disks import disks_directory
 from support.program import HANG_S, await_true, maxwell, read_cmdline
 
@@ -93,6 +94,10 @@ def synced(job):
     return max((int(line) for line in lines(job) if line.isdigit()), default=0)
 
 
+def causes(interruption, moment):
+    return {interruption, "exited"} if moment == "copying" else {interruption}
+
+
 @pytest.fixture
 def trial(tmp_path, request):
     return Trial(tmp_path, f"{SEED} {request.node.name}")
@@ -113,8 +118,10 @@ def small_disk(path, size_kib):
 @pytest.mark.parametrize(("count", "moment"), MOMENTS)
 def test_kill(trial, count, moment):
     with trial.daemon() as node:
-        trial.run_to(node, count, moment).kill()
-        assert trial.verify(node) == "kill_requested"
+        job = trial.run_to(node, count, moment)
+        with suppress(NodeError):  # The copy may finish first.
+            job.kill()
+        assert trial.verify(node) in causes("kill_requested", moment)
     assert_audit_passes(node)
 
 
@@ -126,7 +133,7 @@ def test_sigkill_of_the_daemon(trial, count, moment):
         os.kill(node.pid, signal.SIGKILL)
         await_true("every process exits", lambda: not any(map(read_cmdline, tree)))
     with trial.daemon() as node:
-        assert trial.verify(node) == "node_lost"
+        assert trial.verify(node) in causes("node_lost", moment)
     assert_audit_passes(node)
 
 

@@ -6,7 +6,6 @@ import threading
 from contextlib import ExitStack
 
 import pytest
-from maxwell.vm.disk.recovery import recover
 from msgspec.structs import replace
 
 from engine.driver_harness import Harness
@@ -16,6 +15,7 @@ from maxwell.engine.drivers.vm import driver as vm_driver
 from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
+from maxwell.vm.disk.recovery import recover
 from maxwell.vm.kept_disks import kept_disks
 from support.exit_causes import KILLED
 from support.fleets import run

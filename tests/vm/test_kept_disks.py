@@ -5,8 +5,8 @@ import os
 import time
 
 import pytest
-from maxwell.vm.disk import directory
 
+from maxwell.vm.disk import directory
 from maxwell.vm.kept_disks import (
     GROUP_DISKS_MAX,
     RETENTION_DAYS,
