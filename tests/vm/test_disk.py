@@ -105,6 +105,26 @@ def test_base_is_reused_until_a_file_changes(tmp_path, provide):
     assert b"edited" in provide(work).read_bytes()
 
 
+@pytest.mark.parametrize("outlasts_the_copy", [False, True])
+def test_file_created_during_the_copy_is_not_cached(
+    tmp_path, provide, monkeypatch, outlasts_the_copy
+):
+    work = write_tree(tmp_path / "work", {"a": ""})
+
+    def write_base(*args):
+        (work / "out").touch()
+        index = base_image.write_base(*args)
+        if not outlasts_the_copy:
+            (work / "out").unlink()
+        return index
+
+    with monkeypatch.context() as patch:
+        patch.setattr(base_cache, "write_base", write_base)
+        provide(work)
+    (work / "out").unlink(missing_ok=True)
+    assert list(base_image.read_index(provide(work)).copied[0]) == [b"a"]
+
+
 def test_recently_changed_directory_is_not_cached(tmp_path, monkeypatch):
     monkeypatch.setattr(base_cache, "BASE_BYTES_MIN", 0)
     monkeypatch.setattr(base_cache, "SETTLED_NS", 1 << 60)

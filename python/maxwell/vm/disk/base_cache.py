@@ -40,10 +40,18 @@ _FORMAT: Final = 1
 
 def provide_base(path: Path, shares: Sequence[Share], owner: tuple[int, int], cache: Path) -> None:
     """Creates a base at `path`, from the cache if possible. Raises what `write_base` raises."""
+    root_times = _root_times(shares)
     name = _entry_name(shares, owner)
     if not (name and _take(cache / name, path)):
         errors = {number for _, number, _ in write_base(path, shares, owner).skipped}
-        if name and errors <= _LASTING_ERRORS and path.stat().st_size >= BASE_BYTES_MIN:
+        if (
+            name
+            and errors <= _LASTING_ERRORS
+            and path.stat().st_size >= BASE_BYTES_MIN
+            # The base must not have an entry that was created after the name was computed.
+            and root_times == _root_times(shares)
+            and name == _entry_name(shares, owner)
+        ):
             with suppress(OSError):
                 cache.mkdir(mode=0o700, exist_ok=True)
                 for outdated in cache.glob(f"{name.partition('-')[0]}-*"):
@@ -51,6 +59,11 @@ def provide_base(path: Path, shares: Sequence[Share], owner: tuple[int, int], ca
                 link_or_copy(path, cache / name)
     with suppress(OSError):
         _evict(cache)
+
+
+def _root_times(shares: Sequence[Share]) -> list[int]:
+    """These are not part of the name, so that a temporary file does not outdate an entry."""
+    return [root_status(share).st_ctime_ns for share in shares]
 
 
 def _take(entry: Path, path: Path) -> bool:
