@@ -6,9 +6,11 @@ import errno
 import os
 import random
 import resource
+import shutil
 import signal
 import stat
 from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -20,6 +22,7 @@ from maxwell.vm.files import change_applier
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
+from maxwell.vm.spec import Share
 from support.vm_files import (
     change_set,
     deleted,
@@ -162,6 +165,28 @@ def test_limits(work, monkeypatch, stream, message):
     assert message in rejection(transfer, change_set())
 
 
+def test_recovery_accepts_more_files_than_the_job(work, monkeypatch):
+    for name, value in (("WRITTEN_MAX", 10), ("RECORDS_MAX", 20), ("PATH_BYTES_MAX", 30)):
+        monkeypatch.setattr(change_applier, name, value)
+    recovery = FileTransfer(plan_shares(work, (), {}), 1_000, start(work).state(), is_recovery=True)
+    records = [file(str(number), "") for number in range(50)]
+    assert write_failure(recovery, change_set(*records[:30])) == ""
+    assert "limit of 40 files" in rejection(recovery, change_set(*records))
+
+
+def test_results_leave_free_space_for_the_node(work, monkeypatch):
+    usage = SimpleNamespace(free=600)
+    transfer = started_transfer([Share(host=str(work), guest="/work", free_bytes_min=100)])
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
+    stream = change_set(file("a", "." * 501), file("c", "fits"))
+    assert "(No space left on device): 'a'" in write_failure(transfer, stream)
+    stream = change_set(file("a", "." * 500), directory("e"))
+    transfer.feed(stream[:300])
+    usage.free = 99  # Another job has taken the space.
+    assert "(No space left on device): 'a', 'e'" in write_failure(transfer, stream[300:])
+    assert read_tree(work) == TREE | {"c": "fits"}
+
+
 def test_rewriting_and_renaming_a_file_does_not_use_up_the_limit(work):
     transfer = start(work)
     for number in range(10):
@@ -291,7 +316,8 @@ def test_invalid_state_is_rejected(work, state):
 
 
 @pytest.mark.extended
-def test_fuzzed_streams_stay_inside_the_directory(work, outside):
+def test_fuzzed_streams_stay_inside_the_directory(work, outside, monkeypatch):
+    monkeypatch.setattr(os, "fsync", lambda _fd: None)  # Flushes would take most of the time.
     generator = random.Random(31)
     write_tree(work, {".git/config": "old"})
     shares = plan_shares(work, (), {})

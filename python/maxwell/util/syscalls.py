@@ -44,6 +44,11 @@ def memfd_create(name: str) -> int:
     return _checked(_libc().memfd_create(os.fsencode(name), _MFD_CLOEXEC))
 
 
+def syncfs(descriptor: int) -> None:
+    """Flushes the file system that holds an open file. No build of Python has this call."""
+    _checked(_libc().syncfs(descriptor))
+
+
 def close_all_except(kept: Collection[int]) -> None:
     """Closes every descriptor that is not in `kept`.
 

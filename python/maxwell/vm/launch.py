@@ -43,6 +43,8 @@ MONITOR_MIB: Final = 384
 """Host memory for the runner, its stream buffers, the monitor and its translated code."""
 VCPUS_MAX: Final = 32
 """Firecracker's limit."""
+_FREE_BYTES_MIN: Final = 128 << 20
+"""The space that results in an uploaded or carried directory leave for the node's database."""
 _RUNNER: Final = "import sys; sys.path += sys.argv[1:3]; from maxwell.vm.runner import main; main()"
 
 
@@ -191,6 +193,8 @@ def wrap(
     )
     if spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
+    if spec.directory_id or spec.guest_folder:
+        shares = (msgspec.structs.replace(shares[0], free_bytes_min=_FREE_BYTES_MIN), *shares[1:])
     gateway_port = gateway_address.port if gateway_address else 0
     proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
     services = Services(

@@ -85,6 +85,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
     """Host paths whose content in the guest is replaced. They are never written back."""
     patterns: tuple[str, ...] = ()
     """Gitignore patterns for further paths that are neither copied in nor written back."""
+    free_bytes_min: int = 0
+    """The space that the guest's changes must leave on the host's file system."""
 
 
 class Services(msgspec.Struct, frozen=True, kw_only=True):

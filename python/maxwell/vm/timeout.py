@@ -27,6 +27,9 @@ class ActiveTimeout:
         self._elapsed_s = 0.0
         self._checked_s = time.monotonic()
 
+    def restart(self) -> None:
+        self._elapsed_s = 0.0
+
     def has_expired(self) -> bool:
         now_s = time.monotonic()
         self._elapsed_s += min(now_s - self._checked_s, 2 * STEP_S)

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import fcntl
 import os
-from contextlib import ExitStack, closing
+import shutil
+from contextlib import ExitStack, closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -36,9 +37,12 @@ if TYPE_CHECKING:
     from maxwell.vm.spec import Progress, Share
 
 _MEMORY_MIB: Final = 512
+_LARGE_MEMORY_MIB: Final = 1_536
 """The agent needs about 500 bytes for each changed entry."""
+_LARGE_DISK_BYTES: Final = 96 << 20
+"""A disk with less data has under 400,000 inodes."""
 _BYTES_PER_S_MIN: Final = 4 << 20
-"""The slowest copy of full drives that does not time out."""
+"""The slowest scan of full drives that does not time out."""
 
 
 class Recovery(NamedTuple):
@@ -74,18 +78,21 @@ def recover(
             stack.callback(os.close, lock)
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shares, state = load_shares(directory)
-            limit_bytes = content_bytes_max(directory)
+            content_bytes = content_bytes_max(directory)
         except BlockingIOError as error:
             raise _unusable(directory, "it is in use", "wait until its VM has ended") from error
         except (OSError, ValueError) as error:
             raise _unusable(directory, str(error), "run the job again") from error
         if target is not None:
             shares = _moved(shares, os.path.realpath(target))
+        # Hard links and sparse files arrive as full copies, so they can exceed the drives.
+        limit_bytes = content_bytes + _free_bytes(shares)
         transfer = FileTransfer(shares, limit_bytes, state, is_recovery=True)
         stack.enter_context(closing(transfer))
         machine = _machine(directory, progress, emulate=emulate)
         monitor = create_monitor(machine, checked_bubblewrap(), "maxwell_recovery=1")
-        timeout = ActiveTimeout(BOOT_TIMEOUT_S + limit_bytes // _BYTES_PER_S_MIN, "copy its files")
+        timeout_s = BOOT_TIMEOUT_S + content_bytes // _BYTES_PER_S_MIN
+        timeout = ActiveTimeout(timeout_s, "copy its files")
         stack.enter_context(monitor).start(None, timeout, directory.absolute())
         try:
             _copy_back(monitor, transfer, timeout)
@@ -93,6 +100,22 @@ def recover(
         except VmError as error:
             failure = error.message
         return Recovery(transfer.take_warnings(), failure, transfer.missing())
+
+
+def _free_bytes(shares: list[Share]) -> int:
+    largest = 0
+    for share in shares:
+        if not share.read_only:
+            with suppress(OSError):
+                largest = max(largest, shutil.disk_usage(share.host).free)
+    return largest
+
+
+def _memory_mib(directory: Path) -> int:
+    if (directory / DISK).stat().st_blocks * 512 < _LARGE_DISK_BYTES:
+        return _MEMORY_MIB
+    host_mib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE") >> 20
+    return _LARGE_MEMORY_MIB if host_mib > _LARGE_MEMORY_MIB else _MEMORY_MIB
 
 
 def _moved(shares: list[Share], target: str) -> list[Share]:
@@ -123,7 +146,7 @@ def _machine(directory: Path, progress: Progress | None, *, emulate: bool) -> Ma
         boot_digest=boot.digest,
         root=str(boot.initramfs),  # Any file serves as the unused image.
         image_digest="",
-        memory_mib=_MEMORY_MIB,
+        memory_mib=_memory_mib(directory),
         vcpus=1,
         disk_bytes=(directory / DISK).stat().st_size,
     )
@@ -146,6 +169,8 @@ def _copy_back(monitor: Monitor, transfer: FileTransfer, timeout: ActiveTimeout)
             if frame.kind is Kind.FILES_FAILED:
                 raise VmError(f"failed to copy files out of the VM: {printable(frame.payload)}")
             streams.receive(frame)
+            if frame.kind is Kind.DATA and frame.payload:
+                timeout.restart()
         streams.serve({None}, {None}, may_read=channel.has_room)
 
 

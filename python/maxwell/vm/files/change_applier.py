@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import stat
 import zlib
 from contextlib import contextmanager
@@ -16,14 +17,16 @@ from maxwell.util.write_back.baseline import Fingerprint, is_bytecode_cache
 from maxwell.vm.files.pending import PendingFiles
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
+from maxwell.vm.files.unflushed import UnflushedEntries
 from maxwell.vm.files.write_policy import admit
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Sequence
 
     from maxwell.util.write_back.staged_file import StagedFile
     from maxwell.util.write_back.writer import WriteBack
     from maxwell.vm.files.stream import Record
+    from maxwell.vm.spec import Share
 
 WRITTEN_MAX: Final = 2 * ENTRIES_MAX
 """Limit on the entries that a guest has created or changed and not deleted."""
@@ -31,18 +34,30 @@ RECORDS_MAX: Final = 3 * WRITTEN_MAX
 """Limit on the records of one change set, which may announce and rename each of those entries."""
 PATH_BYTES_MAX: Final = 48 << 20
 """Limit on the total length of their paths, which the host keeps in memory: 125 bytes each."""
+_RECOVERY_FACTOR: Final = 4
+"""Raises those limits for a recovery, to more entries than a disk of the default size holds."""
 
 
 class ChangeApplier:
     """Applies change sets to the writable shares, by index. Implements `RecordHandler`."""
 
-    def __init__(self, writers: dict[int, WriteBack], limit_bytes: int) -> None:
+    def __init__(
+        self,
+        shares: Sequence[Share],
+        writers: dict[int, WriteBack],
+        limit_bytes: int,
+        *,
+        is_recovery: bool,
+    ) -> None:
         self.completed = 0
         self.failure = ""
         self.pending = PendingFiles()
         self._prefix = ""
         self._writers = writers
+        self._unflushed = {writer: UnflushedEntries(writer) for writer in writers.values()}
+        self._free_bytes_min = {writers[index]: shares[index].free_bytes_min for index in writers}
         self._limit_bytes = limit_bytes
+        self._factor = _RECOVERY_FACTOR if is_recovery else 1
         self._writer: WriteBack | None = None
         self._file: tuple[WriteBack, Record, StagedFile] | None = None
         self._failures = SkippedPaths()
@@ -84,8 +99,9 @@ class ChangeApplier:
 
     def write_content(self, data: memoryview) -> None:
         if self._file is not None:
-            _, record, file = self._file
+            writer, record, file = self._file
             with self._collect_failure(record):
+                self._check_space(writer, len(data))  # Other jobs write at the same time.
                 file.write(data)
 
     def finish_file(self, *, is_complete: bool) -> None:
@@ -93,6 +109,8 @@ class ChangeApplier:
             writer, record, file = self._file
             with self._collect_failure(record):
                 writer.put_file(record.path, file, record.mode, record.mtime_ns)
+                self._unflushed[writer].add(record.path)
+                self._unflushed[writer].add_device(record.path, file.parent_fd)
                 self.pending.discard(self._prefix + record.path)
         self.discard_file()
 
@@ -104,9 +122,12 @@ class ChangeApplier:
     def _apply(self, writer: WriteBack, record: Record, target: bytes) -> None:
         if _repeats_deleted_result(writer, record, target):
             return
+        if record.kind in {Kind.FILE, Kind.DIRECTORY, Kind.SYMLINK}:
+            self._check_space(writer, record.size)
         if record.kind == Kind.FILE:
             self._file = writer, record, writer.stage_file(record.path)
-        elif record.kind == Kind.DIRECTORY:
+            return
+        if record.kind == Kind.DIRECTORY:
             writer.put_directory(record.path, record.mode, is_exact=True)
         elif record.kind == Kind.SYMLINK:
             writer.put_symlink(record.path, target)
@@ -114,6 +135,13 @@ class ChangeApplier:
             writer.put_metadata(record.path, record.mode, record.mtime_ns)
         else:
             writer.delete(record.path)
+        if writer.baseline.versions(record.path):
+            self._unflushed[writer].add(record.path)
+
+    def _check_space(self, writer: WriteBack, size: int) -> None:
+        free_bytes_min = self._free_bytes_min[writer]
+        if free_bytes_min and shutil.disk_usage(writer.root).free - size < free_bytes_min:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     @contextmanager
     def _collect_failure(self, record: Record) -> Generator[None]:
@@ -130,7 +158,8 @@ class ChangeApplier:
         size = record.size if record.kind == Kind.FILE else 0
         self._records += 1
         self._bytes += size
-        if record.kind == Kind.PENDING and self._records <= RECORDS_MAX:
+        records_max, written_max = self._factor * RECORDS_MAX, self._factor * WRITTEN_MAX
+        if record.kind == Kind.PENDING and self._records <= records_max:
             return
         writers = self._writers.values()
         if (
@@ -139,13 +168,13 @@ class ChangeApplier:
         ):
             limit = size_text(self._limit_bytes)
         elif (
-            self._records > RECORDS_MAX
-            or sum(len(writer.baseline.written) for writer in writers) > WRITTEN_MAX
-            or sum(writer.added_entries for writer in writers) > WRITTEN_MAX
+            self._records > records_max
+            or sum(len(writer.baseline.written) for writer in writers) > written_max
+            or sum(writer.added_entries for writer in writers) > written_max
         ):
-            limit = f"{WRITTEN_MAX:,} files"
-        elif sum(writer.path_bytes for writer in writers) > PATH_BYTES_MAX:
-            limit = f"{size_text(PATH_BYTES_MAX)} of file names"
+            limit = f"{written_max:,} files"
+        elif sum(writer.path_bytes for writer in writers) > self._factor * PATH_BYTES_MAX:
+            limit = f"{size_text(self._factor * PATH_BYTES_MAX)} of file names"
         else:
             return
         raise VmError(
@@ -157,9 +186,14 @@ class ChangeApplier:
     def _commit(self) -> None:
         failures, self._failures = self._failures, SkippedPaths()
         messages = failures.warnings("failed to copy files out of the VM")
-        self.failure = "; ".join(messages) or self.failure
         for writer in self._writers.values():
             writer.cancel_deletions() if messages else writer.commit()
+        for writer, entries in self._unflushed.items():
+            try:
+                entries.flush()
+            except OSError as error:
+                messages.append(f"failed to flush the files in {writer.root}: {error.strerror}")
+        self.failure = "; ".join(messages) or self.failure
         self._writer, self._records, self._bytes = None, 0, 0
         self.completed += 1
 

@@ -70,13 +70,13 @@ class FileTransfer:
             if not share.read_only:
                 writer = writers[index] = share_writer(share, baseline, self._report)
                 writer.policy = writer.policy._replace(reuses_conflict_copies=is_recovery)
-        self._applier = ChangeApplier(writers, limit_bytes)
+        self._applier = ChangeApplier(shares, writers, limit_bytes, is_recovery=is_recovery)
         self._parser = ChangeParser(self._applier)
         self._error: VmError | None = None
 
     @property
     def completed(self) -> int:
-        """The number of change sets that this object has received completely."""
+        """The number of change sets that this object has received completely and flushed."""
         return self._applier.completed
 
     def record_base(self, index: BaseIndex) -> None:
@@ -117,7 +117,8 @@ class FileTransfer:
     def take_failure(self) -> str:
         """Returns why a change set since the last call was not written completely, or `""`.
 
-        Its other files were written, but nothing was deleted. Repeating all changes retries it.
+        Its other files were written, but nothing was deleted unless only the flush failed.
+        Repeating all changes retries it.
         """
         failure, self._applier.failure = self._applier.failure, ""
         return failure
