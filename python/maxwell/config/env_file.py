@@ -27,30 +27,30 @@ _NESTING_MAX: Final = 16
 _SPACE: Final = r"[^\S\r\n]"
 _NAME: Final = rf"(?:export{_SPACE}++(?=[\w']))?'?(?P<name>[\w.\[\]-]++)'?{_SPACE}*+"
 _SEPARATOR: Final = rf"(?:=|:(?!\S)){_SPACE}*+"
-_QUOTED: Final = r"""'(?:\\.|[^'\\])*+'|"(?:\\.|[^"\\])*+\""""
-_UNQUOTED: Final = rf"(?:{_SPACE}*+(?!(?<=\s)#)\S++)*+"
+_QUOTED: Final = r"""'(?>\\.|[^'\\])*+'|"(?>\\.|[^"\\])*+\""""
+_UNQUOTED: Final = rf"(?>{_SPACE}*+(?!(?<=\s)#)\S++)*+"
 _LINE_END: Final = rf"{_SPACE}*+(?:#[^\r\n]*+)?(?![^\r\n])"
-_IGNORED: Final = re.compile(r"(?:[\s\ufeff]++|#[^\n]*+)*+")
+_IGNORED: Final = re.compile(r"(?>[\s\ufeff]++|#[^\n]*+)*+")
 _STATEMENT: Final = re.compile(
     rf"{_NAME}(?:{_SEPARATOR}(?P<value>{_QUOTED}|(?!['\"“”„‘’]){_UNQUOTED}))?{_LINE_END}", re.DOTALL
 )
 _ASSIGNMENT: Final = re.compile(
-    rf"(?<![^\r\n])(?P<indent>(?:{_SPACE}|[#\ufeff])*+)(?:(?i:set |declare -x |\$env:))?"
+    rf"(?<![^\r\n])(?P<indent>(?>{_SPACE}|[#\ufeff])*+)(?:(?i:set |declare -x |\$env:))?"
     rf"{_NAME}[=:]{_SPACE}*+(?=(?P<value>(?:{_QUOTED})(?={_LINE_END})|{_UNQUOTED}))",
     re.DOTALL,
 )
 _HEAD: Final = re.compile(_NAME)
 _EXPORT: Final = re.compile(rf"export{_SPACE}++'?\w++'?=")
 _WORD_PART: Final = (
-    r"""\\[^\r\n]?|'[^'\r\n]*+'?|"(?:\\[^\r\n]|[^"\\\r\n])*+"?|`[^`\r\n]*+`?"""
+    r"""\\[^\r\n]?|'[^'\r\n]*+'?|"(?>\\[^\r\n]|[^"\\\r\n])*+"?|`[^`\r\n]*+`?"""
     r"|\$\{[^}\r\n]*+\}?|\$\([^)\r\n]*+\)?|[^\s;&]"
 )
 _NEXT_WORD: Final = re.compile(
-    rf"(?P<gap>(?:{_SPACE}|[;&])++)(?!#)(?P<export>export{_SPACE}++)?"
-    rf"(?:(?P<name>[A-Za-z_]\w*+)=)?(?P<value>(?:{_WORD_PART})*+)"
+    rf"(?P<gap>(?>{_SPACE}|[;&])++)(?!#)(?P<export>export{_SPACE}++)?"
+    rf"(?:(?P<name>[A-Za-z_]\w*+)=)?(?P<value>(?>{_WORD_PART})*+)"
 )
 """A shell word with the separator before it."""
-_FIRST_WORD: Final = re.compile(rf"(?:{_WORD_PART})*+")
+_FIRST_WORD: Final = re.compile(rf"(?>{_WORD_PART})*+")
 _CONTINUED_EXPORT: Final = re.compile(
     rf"{_EXPORT.pattern}{_UNQUOTED}(?:(?<=\s\\)|(?<=\\)\r?\n{_SPACE}++[^\s#])"
 )

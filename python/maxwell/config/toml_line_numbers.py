@@ -14,24 +14,24 @@ KEY_PARTS_MAX: Final = 8
 fleet file needs four.
 """
 
-_BASIC: Final = r'"(?:[^"\\\n]|\\.)*+"'
+_BASIC: Final = r'"(?>[^"\\\n]|\\.)*+"'
 _LITERAL: Final = r"'[^'\n]*+'"
 _PART: Final = rf"(?:[A-Za-z0-9_-]++|{_BASIC}|{_LITERAL})"
-_KEY: Final = rf"{_PART}(?:[ \t]*+\.[ \t]*+{_PART})*+"
+_KEY: Final = rf"{_PART}(?>[ \t]*+\.[ \t]*+{_PART})*+"
 _STRING: Final = (
-    r'"""(?:[^"\\]|\\[\s\S]|"{1,2}+(?!"))*+"{3,5}+'
-    r"|'''(?:[^']|'{1,2}+(?!'))*+'{3,5}+"
+    r'"""(?>[^"\\]|\\[\s\S]|"{1,2}+(?!"))*+"{3,5}+'
+    r"|'''(?>[^']|'{1,2}+(?!'))*+'{3,5}+"
     rf"|{_BASIC}|{_LITERAL}"
 )
 _PARTS: Final = re.compile(_PART)
 _STATEMENT: Final = re.compile(
     rf"[ \t]*+(?:(\[\[?+)[ \t]*+({_KEY})|({_KEY})[ \t]*+=|(?:#[^\n]*+)?)"
 )
-_REST: Final = re.compile(rf"(?:[^\"'#\[\]{{}}\n]++|{_STRING}|#[^\n]*+)*+")
+_REST: Final = re.compile(rf"(?>[^\"'#\[\]{{}}\n]++|{_STRING}|#[^\n]*+)*+")
 """Matches a value up to the next bracket or newline."""
 _UNCLOSED: Final = r"""(?:\"{3}|'{3})[\s\S]*+|["'][^\n]*+"""
 _TOKENS: Final = re.compile(
-    rf"((?:{_PART}[ \t]*+\.[ \t]*+){{{KEY_PARTS_MAX}}}+)"
+    rf"((?>{_PART}[ \t]*+\.[ \t]*+){{{KEY_PARTS_MAX}}}+)"
     rf"|{_STRING}|({_UNCLOSED})|#[^\n]*+|[A-Za-z0-9_-]++"
 )
 """Matches overly deep keys, strings, unterminated strings, comments and bare words, even in invalid

@@ -27,7 +27,7 @@ _STOPS_BILLING: Final = re.compile(
 """Hosts that stop generating when the connection closes, as listed in OpenRouter's manual."""
 _TEXT: Final = re.compile(
     rb'"(?:content|text|delta|arguments|partial_json|thinking|reasoning|reasoning_content|refusal'
-    rb'|response)": ?"((?:[^"\\]++|\\.)*+)"'
+    rb'|response)": ?"((?>[^"\\]++|\\.)*+)"'
 )
 _REPEATS_TEXT: Final = re.compile(rb'"type": ?"response\.[\w.]+\.done"')
 

@@ -25,7 +25,7 @@ _COMMENT_START: Final = re.compile(r"[ \t]*+#")
 _NOT_A_COMMAND: Final = ("-", "|", "&")
 """A line that starts with one of these can only be the rest of a command."""
 _REDIRECTION: Final = re.compile(r"\s*+\d*+[<>]")
-_PROGRAM: Final = re.compile(r"""\s*+(?:\w++=(?:"[^"]*+"|'[^']*+'|\S)*+\s*+)*+(\S*+)""")
+_PROGRAM: Final = re.compile(r"""\s*+(?>\w++=(?>"[^"]*+"|'[^']*+'|\S)*+\s*+)*+(\S*+)""")
 """Captures a command's first word after its variable assignments."""
 
 

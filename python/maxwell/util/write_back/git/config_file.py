@@ -21,8 +21,8 @@ _INITIAL_KEYS: Final = frozenset({
 })  # fmt: skip
 _SYNTAX: Final = r"""(?xs)
     [#;][^\n]*+
-  | \[(?P<section>[\w.-]++)(?P<subsection>[ \t]++"(?:[^"\\\n]|\\.)*+"?)?
-  | (?P<key>[\w-]++)[ \t]*+(?:=(?P<value>(?:[^"\\\n#;]|\\.|"(?:[^"\\\n]|\\.)*+"?)*+))?
+  | \[(?P<section>[\w.-]++)(?P<subsection>[ \t]++"(?>[^"\\\n]|\\.)*+"?)?
+  | (?P<key>[\w-]++)[ \t]*+(?:=(?P<value>(?>[^"\\\n#;]|\\.|"(?>[^"\\\n]|\\.)*+"?)*+))?
 """
 _ESCAPES: Final = {"\n": "", "n": "\n", "t": "\t", "b": "\b"}
 
