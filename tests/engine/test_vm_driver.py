@@ -320,3 +320,50 @@ def test_snapshot_that_exceeds_its_estimate_is_an_overrun(node, tmp_path, monkey
     assert entry.exit_status is None
     node.driver.stop(entry, KILLED)
     assert node.wait(entry).outcome == "killed"
+
+
+@pytest.mark.slow
+def test_outbid_vm_copies_its_files_back_when_killed(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(VmMonitor, "grace_ns", 0)
+    monkeypatch.setattr(node.engine.economy, "common_account", "a")
+    entry = start(node, f"touch result; {COUNT}", tmp_path, bid_ppm=1_000_000)
+    node.run_until(lambda: numbers(node, entry))
+    spec = replace(node.spec("spin", funds_uj=100_000 * J), vm=False, confine=False)
+    rival = node.engine.add(spec, node.engine.prepare([spec], node.base)[spec.name])
+    try:
+        node.run_until(lambda: rival.energy_uj)
+        node.driver.stop(entry, KILLED)
+        assert node.wait(entry).outcome == "killed"
+    finally:
+        node.engine.driver_of(spec).stop(rival, KILLED)
+        node.run_until(lambda: rival.exit_status)
+    assert (tmp_path / "result").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kills", "outcome"), [(1, "killed"), (2, "lost")])
+def test_kill_before_a_restore_loses_no_files_silently(node, tmp_path, kills, outcome):
+    first = start(node, SAVE + COUNT, tmp_path)
+    node.run_until(lambda: numbers(node, first))
+    node.driver.preserve(first)
+    node.wait(first)
+    entry = node.engine.add(replace(first.config, name=f"next{kills}"), first.admitted)
+    entry.vm.checkpoint = first.vm.checkpoint
+    node.engine.placement.place(entry)
+    for _ in range(kills):
+        node.driver.stop(entry, KILLED)
+    assert (node.wait(entry).outcome, (tmp_path / "result").exists()) == (outcome, kills == 1)
+
+
+@pytest.mark.slow
+def test_kill_during_a_move_keeps_the_disk(node, tmp_path):
+    entry = start(node, f"touch result; sync; {COUNT}", tmp_path)
+    node.run_until(lambda: numbers(node, entry))
+    assert hold(node, entry) is None
+    node.driver.stop(entry, KILLED)
+    reason = node.wait(entry).reason
+    (disk,) = (disk for disk in kept_disks() if disk.path.name in reason)
+    (target := tmp_path / "recovered").mkdir()
+    assert not recover(disk.path, target=str(target)).failure
+    disk.remove()
+    assert (target / "result").exists()

@@ -4,6 +4,7 @@ import signal
 
 import pytest
 
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.drivers.vm.state_machine import (
     COPY_NS_MAX,
@@ -111,3 +112,14 @@ def test_gateway_key_is_recovered_from_a_guests_environment(provider):
     environ = {"A": new_key()} | variables(4_000, key, {}, [provider])
     assert gateway_key(environ) == key
     assert gateway_key({"OPENAI_API_KEY": key}) == ""
+
+
+@pytest.mark.parametrize("cause", ["migrated", "node_shutdown", "kill_requested", "timeout"])
+def test_held_vm_is_saved_only_if_its_checkpoint_continues_it(cause):
+    monitor = VmMonitor(1, on_cell=True)
+    monitor.on_report(RUNNING)
+    monitor.on_report(("vm", "suspended", 1))
+    monitor.request_stop(ExitStatus("killed", cause, "stopped"), 0)
+    monitor.hand_over()
+    assert monitor.is_done
+    assert monitor.has_unsaved_files == (cause in {"kill_requested", "timeout"})

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from maxwell.engine.drivers.vm.results import crash_warning
 from maxwell.vm.disk import directory
 from maxwell.vm.kept_disks import (
     GROUP_DISKS_MAX,
@@ -55,6 +56,24 @@ def test_a_group_cannot_displace_other_disks():
     expire_disks()
     groups = [disk.owner.group for disk in kept_disks()]
     assert (groups.count(""), groups.count("tenant")) == (GROUP_DISKS_MAX + 2, GROUP_DISKS_MAX)
+
+
+@pytest.mark.parametrize(("bytes_max", "count"), [(1, 1), (5 << 19, 2), (100 << 20, 10)])
+def test_a_tenants_disks_are_limited_by_the_space_they_occupy(bytes_max, count):
+    for _ in range(10):
+        disk = create(group="tenant", group_bytes_max=bytes_max)
+        (disk.path / "disk").write_bytes(os.urandom(1 << 20))
+        os.truncate(disk.path / "disk", 1 << 30)
+        disk.keep()
+    expire_disks()
+    assert len(kept_disks()) == count
+
+
+def test_crash_warning_finds_the_disk_by_any_path_to_the_state(tmp_path):
+    disk = create(attempt=f"{tmp_path.resolve()}/slots-7", is_cluster_job=True)
+    disk.release()
+    warning = crash_warning(f"{tmp_path}/disks/../slots-", 7)
+    assert f"{disk.path.name}` with `--to DIR` on host {os.uname().nodename}" in warning
 
 
 def test_command_lists_and_discards_disks_and_keeps_them_after_an_error(tmp_path):

@@ -22,6 +22,8 @@ VM_MEMORY_MAX_BYTES: Final = 512 << 20
 """The default memory limit of a command in a VM."""
 VM_MEMORY_LIMIT_BYTES: Final = 512 << 30
 """The largest `memory_max` of a VM. QEMU's default processor addresses 1 TiB."""
+VM_BYTES_MIN: Final = 256 << 20
+"""The least memory that a VM counts for, because its monitor and kernel need about this much."""
 VM_DISK_MAX_BYTES: Final = 10 << 30
 """The default size of a VM's sparse disk."""
 ENTRY_POINT: Final = ("ENTRYPOINT",)
@@ -95,6 +97,13 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The hosts that remote grant holders may list in `allow_hosts`."""
     scheduler: SchedulerName = "freezer"
     """Whether cells freeze and thaw commands, or a sched_ext program schedules them."""
+
+
+def tenant_disk_bytes(node: NodeConfig) -> int:
+    """Returns the limit on one grant's running disks, and separately on its kept disks."""
+    if node.tenant_disk_max_bytes is None:
+        return node.tenant_memory_max_bytes * VM_DISK_MAX_BYTES // VM_BYTES_MIN
+    return node.tenant_disk_max_bytes
 
 
 SIMULATED: Final = "simulated"

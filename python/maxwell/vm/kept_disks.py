@@ -13,9 +13,10 @@ import os
 import re
 import secrets
 import shutil
+import threading
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,7 +27,9 @@ from maxwell.vm.storage import vm_directory
 
 RETENTION_DAYS: Final = 7
 GROUP_DISKS_MAX: Final = 8
-"""The disks kept for one tenant or restarting job, which could otherwise fill the host's disk."""
+"""The disks kept for one restarting job, which could otherwise fill the host's disk."""
+SIZED_GROUP_DISKS_MAX: Final = 256
+"""The same for a group with a size limit. Every VM start reads the record of every disk."""
 _RETENTION_S: Final = RETENTION_DAYS * 86_400
 _LIVE: Final = "job.json"
 _KEPT: Final = "kept.json"
@@ -43,7 +46,10 @@ class DiskOwner(msgspec.Struct, frozen=True, kw_only=True):
     upload: str = ""
     """The ID of a remote client's working directory."""
     group: str = ""
-    """Disks with the same group share `GROUP_DISKS_MAX`."""
+    """Disks with the same group share a limit."""
+    group_bytes_max: int | None = None
+    """Limits the space that the group occupies. Its newest disk is always kept."""
+    is_cluster_job: bool = False
 
 
 class KeptDisk(NamedTuple):
@@ -86,8 +92,17 @@ class LiveDisk:
         return is_kept
 
     def remove(self) -> None:
+        """Deletes the directory at once, and frees its blocks, which is slow, in a thread."""
+        files = ExitStack()
+        with suppress(OSError):
+            for path in self.path.iterdir():
+                files.callback(os.close, os.open(path, os.O_PATH))
         shutil.rmtree(self.path, ignore_errors=True)
         self.release()
+        try:
+            threading.Thread(target=files.close, name="free disk", daemon=True).start()
+        except RuntimeError:
+            files.close()
 
     def release(self) -> None:
         """Unlocks the directory, as a crash would."""
@@ -123,16 +138,26 @@ def kept_disks() -> list[KeptDisk]:
 
 def expire_disks() -> None:
     """Deletes the disks that have expired or exceed their group's limit."""
-    now_s, counts = time.time(), Counter[str]()
+    now_s, counts, sizes = time.time(), Counter[str](), Counter[str]()
     for disk in kept_disks():
         counts[group := disk.owner.group] += 1
-        if disk.expires_s < now_s or (group and counts[group] > GROUP_DISKS_MAX):
+        count_max = GROUP_DISKS_MAX
+        if (bytes_max := disk.owner.group_bytes_max) is not None:
+            sizes[group] += _allocated_bytes(disk.path)
+            count_max = SIZED_GROUP_DISKS_MAX if sizes[group] <= bytes_max else 1
+        if disk.expires_s < now_s or (group and counts[group] > count_max):
             disk.remove()
     for path in _directories():  # An interrupted creation or removal leaves no record.
         with suppress(OSError):
             has_record = (path / _LIVE).exists() or (path / _KEPT).exists()
             if not has_record and path.stat().st_mtime + _RETENTION_S < now_s:
                 shutil.rmtree(path)
+
+
+def _allocated_bytes(directory: Path) -> int:
+    with suppress(OSError):
+        return sum(path.stat().st_blocks * 512 for path in directory.iterdir())
+    return 0
 
 
 def _directories() -> list[Path]:

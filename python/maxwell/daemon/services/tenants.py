@@ -6,9 +6,9 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from maxwell.config.schema import VM_DISK_MAX_BYTES
+from maxwell.config.schema import VM_BYTES_MIN, tenant_disk_bytes
 from maxwell.errors import ConfigError, VmError
 from maxwell.grants.token import grant_of
 from maxwell.units import format_bytes
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from maxwell.config import NodeConfig, ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.grants.token import Grant
-
-VM_BYTES_MIN: Final = 256 << 20
-"""The least memory that a VM counts for, because its monitor and kernel need about this much."""
 
 
 def prepare_with_tenant_checks(
@@ -71,9 +68,7 @@ def check_tenant_capacity(
     """Checks that a VM and its grant's `active` VMs fit the limits; raises `ConfigError`."""
     grant = grant_of(process.account)
     others = [p for p in active if p.is_tenant and not p.index and grant_of(p.account) == grant]
-    disk_bytes = node.tenant_disk_max_bytes
-    if disk_bytes is None:
-        disk_bytes = node.tenant_memory_max_bytes * VM_DISK_MAX_BYTES // VM_BYTES_MIN
+    disk_bytes = tenant_disk_bytes(node)
     for resource, limit in (("memory", node.tenant_memory_max_bytes), ("disk", disk_bytes)):
         used = sum(_reserved_bytes(other)[resource] for other in others)
         needed = _reserved_bytes(process)[resource]

@@ -109,7 +109,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
     for pid, lease in leases.items():
         if (row := rows.get(lease.number)) is None or not row.config.vm:
             continue
-        if note := crash_warning(row.config, record_prefix(meters.path(last.boot)), pid):
+        if note := crash_warning(record_prefix(meters.path(last.boot)), pid):
             notes[pid] = note
             warnings.append(f"{row.config.name}: {note}")
     lost = [

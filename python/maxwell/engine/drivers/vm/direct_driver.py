@@ -66,7 +66,7 @@ class DirectVmDriver(DirectDriver):
             entry, self._calls, command.environ, cwd=cwd, confinement=command.confinement
         )
         try:
-            self._results = VmResults(entry, cwd)
+            self._results = VmResults(self._engine, entry, cwd)
         except OSError as error:
             raise VmError(
                 f"failed to create the VM's disk: {error}",
@@ -85,9 +85,7 @@ class DirectVmDriver(DirectDriver):
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         del entry
         results, self._results = self._results, None
-        return (
-            status if results is None else results.settle(self._engine, status, is_standalone=True)
-        )
+        return status if results is None else results.settle(status, is_standalone=True)
 
     def close(self) -> None:
         """Releases the disk of a run that an exception has ended."""

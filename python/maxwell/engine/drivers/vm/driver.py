@@ -31,6 +31,7 @@ from maxwell.engine.drivers.vm.launch_setup import (
 from maxwell.engine.drivers.vm.results import VmResults
 from maxwell.engine.drivers.vm.state_machine import (
     COPY_NS_MAX,
+    RESCHEDULED,
     VM_GRACE_NS,
     VmMonitor,
     restore_failure,
@@ -130,6 +131,8 @@ class VmDriver(ProcessDriver):
         self._vms: dict[int, _Vm] = {}
         self._disks: dict[int, VmResults] = {}
         self._pending: dict[int, _PendingStart] = {}
+        self._early_stops: dict[int, ExitStatus] = {}
+        """The stops that wait for a checkpoint to resume, because it may hold unsaved files."""
         self._results = ResultQueue[tuple[int, _Prepared | OSError | MaxwellError]]()
         self._pool = BackgroundPool()
         self._selector.register(self._results, selectors.EVENT_READ)
@@ -181,7 +184,8 @@ class VmDriver(ProcessDriver):
             services = open_vm_services(
                 entry, self._calls, environ, cwd=cwd, confinement=confinement
             )
-            results = self._disks[entry.pid] = VmResults(entry, cwd, self._record_prefix)
+            results = VmResults(self._engine, entry, cwd, self._record_prefix)
+            self._disks[entry.pid] = results
         except (OSError, MaxwellError) as error:
             self._fail_start(entry, error)
             return
@@ -327,6 +331,8 @@ class VmDriver(ProcessDriver):
         """Ends a VM with `is_preserved` set and its checkpoint kept, or else stops it."""
         status, vm = entry.vm, self._vms.get(entry.pid)
         assert status is not None
+        if entry.pid in self._early_stops:
+            return
 
         def on_done(error: VmError | None) -> None:
             assert vm is not None
@@ -357,6 +363,8 @@ class VmDriver(ProcessDriver):
         entry = vm.tree.entry
         if not entry.is_scheduled or vm.tree.is_over:
             return
+        if status := self._early_stops.pop(entry.pid, None):
+            super().stop(entry, status)
         slot, now_ns = self._engine.settle(entry), self._engine.clock.elapsed_ns
         if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
             vm.monitor.terminate(ExitStatus("deadline", "timeout", "reached its deadline"), now_ns)
@@ -422,6 +430,10 @@ class VmDriver(ProcessDriver):
         return any(vm.tree.entry.is_scheduled for vm in self._vms.values())
 
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
+        is_first = self._early_stops.pop(entry.pid, None) is None
+        if is_first and status.cause not in RESCHEDULED and self._is_about_to_resume(entry):
+            self._early_stops[entry.pid] = entry.kill_status = status
+            return
         if entry.pid in self._pending:
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
@@ -429,10 +441,15 @@ class VmDriver(ProcessDriver):
         if (vm := self._vms.get(entry.pid)) is not None:
             self._update(vm)
 
+    def _is_about_to_resume(self, entry: ProcessEntry) -> bool:
+        is_starting = not entry.is_scheduled and not self._limits.is_deferred(entry)
+        return is_starting and entry.vm is not None and entry.vm.checkpoint is not None
+
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         """Keeps the disk and fails the job if its files did not all reach the host."""
         results = self._disks.pop(entry.pid, None)
-        return status if results is None else results.settle(self._engine, status)
+        status = self._early_stops.pop(entry.pid, status)
+        return status if results is None else results.settle(status)
 
     def destroy(self, entry: ProcessEntry) -> None:
         """Kills the VM and deletes its checkpoint."""

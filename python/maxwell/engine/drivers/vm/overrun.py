@@ -18,7 +18,7 @@ OVERRUN_CPU_S_MAX: Final = 300
 OVERRUN_FUNDS_FACTOR: Final = 10
 """Copying a small file back costs several times as much as writing it."""
 LOW_BALANCE_CPU_S: Final = 2
-"""The overrun is allowed only below this balance, because it raises an automatic bid."""
+"""A VM that wins CPU time gets its overrun only below this balance, as that raises its bid."""
 
 
 def overrun_limit_uj(entry: ProcessEntry, power_mw: int) -> int:

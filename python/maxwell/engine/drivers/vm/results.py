@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.config.schema import tenant_disk_bytes
 from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.drivers.vm.state_machine import RESCHEDULED
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.vm.state_machine import VmMonitor
+    from maxwell.vm.kept_disks import DiskOwner
 
-_RESCHEDULED: Final = frozenset({"node_shutdown", "migrated", "reassigned"})
-"""The causes on which the next boot or the cluster acts, so that they must not be replaced."""
 _MISSING: Final = "some results not copied back"
 
 
@@ -24,6 +24,7 @@ class VmResults:
     """Owns the disk directory of one attempt of a VM.
 
     Args:
+        engine: the engine.
         entry: the VM.
         cwd: its working directory on the host.
         record_prefix: identifies the daemon's boot, if there is a daemon.
@@ -35,7 +36,9 @@ class VmResults:
         OSError: the directory cannot be created.
     """
 
-    def __init__(self, entry: ProcessEntry, cwd: str, record_prefix: str = "") -> None:
+    def __init__(
+        self, engine: EngineContext, entry: ProcessEntry, cwd: str, record_prefix: str = ""
+    ) -> None:
         from maxwell.vm.kept_disks import DiskOwner, LiveDisk
 
         config, group = entry.config, ""
@@ -43,57 +46,75 @@ class VmResults:
             group = f"tenant {config.directory_id.partition('-')[0] or config.account}"
         elif entry.restarts:
             group = f"job {config.account} {entry.name}"
-        owner = DiskOwner(
+        self._owner = DiskOwner(
             job=entry.name,
             directory=cwd,
-            attempt=f"{record_prefix}{entry.pid}",
+            attempt=_attempt(record_prefix, entry.pid),
             upload=config.directory_id,
             group=group,
+            group_bytes_max=tenant_disk_bytes(engine.config) if config.is_tenant else None,
+            is_cluster_job=bool(entry.epoch),
         )
+        self._engine = engine
         self._entry = entry
-        self.disk: Final = LiveDisk(owner)
+        self._is_restored = entry.vm is not None and entry.vm.checkpoint is not None
+        self.disk: Final = LiveDisk(self._owner)
         self.monitor: VmMonitor | None = None
 
-    def settle(
-        self, engine: EngineContext, status: ExitStatus, *, is_standalone: bool = False
-    ) -> ExitStatus:
+    def settle(self, status: ExitStatus, *, is_standalone: bool = False) -> ExitStatus:
         """Keeps or deletes the disk of a VM that has ended, and returns its final status."""
         entry, monitor = self._entry, self.monitor
-        if monitor is None or not monitor.has_unsaved_files:
+        if not self._has_unsaved_files(status):
             self.disk.remove()
             if status.outcome == "bankrupt" and monitor is not None and monitor.phase == "starting":
                 why = "it could not pay for starting its VM and copying its files in"
                 return replace(status, reason=f"{status.reason}; {why}, so its command never ran")
             return status
-        remedy = _remedy(entry.config, self.disk.path.name if self.disk.keep() else "")
-        if entry.epoch:
-            remedy += f" (on host {os.uname().nodename})"
-        text = f"{_MISSING} ({monitor.missing}): {monitor.explain_loss(status)}; {remedy}"
+        remedy = _remedy(self._owner, self.disk.path.name if self.disk.keep() else "")
+        if monitor is not None and monitor.has_run:
+            text = f"{_MISSING} ({monitor.missing}): {monitor.explain_loss(status)}; {remedy}"
+        else:
+            missing = "any changes that were not copied before its pause"
+            text = f"{_MISSING} ({missing}): ended before it resumed ({status.reason}); {remedy}"
         may_restart = bool(entry.epoch) or entry.config.restart != "never"
         if not is_standalone or status.outcome == "lost":
-            engine.warn(f"{entry.name}: {text}")  # A summary or a restart hides the reason.
-        if status.outcome == "lost" or (may_restart and status.cause in _RESCHEDULED):
+            self._engine.warn(f"{entry.name}: {text}")  # A summary or a restart hides the reason.
+        if status.outcome == "lost" or (may_restart and status.cause in RESCHEDULED):
             entry.warnings.append(text)
             return status
         return ExitStatus("lost", "results_missing", text)
 
+    def _has_unsaved_files(self, status: ExitStatus) -> bool:
+        monitor = self.monitor
+        if monitor is not None and monitor.has_run:
+            return monitor.has_unsaved_files
+        # A lost job has already failed, and another node may still restore its checkpoint.
+        return self._is_restored and status.cause not in RESCHEDULED and status.outcome != "lost"
 
-def crash_warning(config: ProcessConfig, record_prefix: str, pid: int) -> str:
+
+def crash_warning(record_prefix: str, pid: int) -> str:
     """Says how to recover the files of a VM that a daemon's crash ended; empty without a disk."""
     from maxwell.vm.kept_disks import kept_disks
 
     for disk in kept_disks():
-        if disk.owner.attempt == f"{record_prefix}{pid}":
-            return f"{_MISSING}; {_remedy(config, disk.path.name)}"
+        if disk.owner.attempt == _attempt(record_prefix, pid):
+            return f"{_MISSING}; {_remedy(disk.owner, disk.path.name)}"
     return ""
 
 
-def _remedy(config: ProcessConfig, disk: str) -> str:
+def _attempt(record_prefix: str, pid: int) -> str:
+    # The next boot may reach the state directory by another path.
+    return f"{record_prefix and os.path.realpath(record_prefix)}{pid}"
+
+
+def _remedy(owner: DiskOwner, disk: str) -> str:
     from maxwell.vm.kept_disks import RETENTION_DAYS
 
     if not disk:
         return "it has no disk to recover them from"
     action = f"run `maxwell recover {disk}`"
-    if config.directory_id:
+    if owner.is_cluster_job:
+        action += f"{'' if owner.upload else ' with `--to DIR`'} on host {os.uname().nodename}"
+    if owner.upload:
         action = f"ask the node's operator to {action}, then download the results again"
-    return f"its disk is kept for {RETENTION_DAYS} days: {action}"
+    return f"its disk is kept for {'up to ' if owner.group else ''}{RETENTION_DAYS} days: {action}"

@@ -23,6 +23,8 @@ RUNNER_FAILURE: Final = 125
 """The runner's exit code after it has reported a failure, other than the guest's `exec`."""
 WARNINGS_MAX: Final = 20
 """Maximum number of runner warnings to retain."""
+RESCHEDULED: Final = frozenset({"node_shutdown", "migrated", "reassigned"})
+"""The causes after which the next boot or the cluster continues a job."""
 
 Phase = Literal["starting", "running", "suspending", "suspended", "resuming"]
 
@@ -151,9 +153,9 @@ class VmMonitor(CommandMonitor):
                 self.abort(status)
 
     def hand_over(self, status: ExitStatus | None = None) -> None:
-        """Ends a VM at once, because its checkpoint continues it. Defaults to the stop's status."""
+        """Ends a VM whose checkpoint may resume elsewhere. Defaults to the stop's status."""
         if status := status or self._status:
-            self._is_saved = True
+            self._is_saved = status.cause in RESCHEDULED
             self.abort(status)
 
     def take_finish_request(self) -> bool:

@@ -108,6 +108,8 @@ class Suspension:
         self._snapshot_credits = 0
         self._sync_credits = 0
         self._has_raised_bid = False
+        self._was_outbid = False
+        """Whether it has lost an auction while copying its files back after a stop."""
         self._dumped_bytes = 0 if entry.admitted.vm is None else entry.admitted.vm.dumped_bytes
         self._copy_funds = CopyFunds(engine, entry)
         self._overrun_max_uj: int | None = None
@@ -193,7 +195,7 @@ class Suspension:
         elif monitor.phase == "running" and self.is_due and market.has_capacity:
             self._suspend()
         self._send_bid(slot, market)
-        self._send_reserve(self._allow_overrun(slot, market.power_mw))
+        self._send_reserve(self._allow_overrun(slot, market))
         self._vm.state = "running" if monitor.has_run else ""
         if monitor.phase == "suspended":
             self._vm.state = "suspended" if self.hold is None else "held"
@@ -298,12 +300,16 @@ class Suspension:
             return self._resume_threshold()
         return reserve + self._snapshot_fund()
 
-    def _allow_overrun(self, slot: Slot, power_mw: int) -> int:
+    def _allow_overrun(self, slot: Slot, market: Market) -> int:
         """Returns the total energy that the VM may leave unpaid, in µJ."""
-        monitor, limit_uj = self._monitor, overrun_limit_uj(self._entry, power_mw)
+        monitor, power_mw = self._monitor, market.power_mw
+        limit_uj = overrun_limit_uj(self._entry, power_mw)
         if monitor.is_finishing:
             monitor.check_overrun(slot.uncollected_uj, limit_uj)
-            return self._copy_funds.update(power_mw, is_starved=STATES.get(slot.state) == "broke")
+            state = STATES.get(slot.state)
+            self._was_outbid |= state == "ready" and slot.bid_ppm < market.rival_ppm
+            is_starved = state == "broke" or self._was_outbid
+            return self._copy_funds.update(power_mw, is_starved=is_starved)
         # A snapshot may cost more than its estimate. Half of the limit is left for the files.
         is_pausing = self.has_priority and monitor.has_run and self._rent_reserve()
         if is_pausing and not self._entry.config.is_tenant and slot.uncollected_uj < limit_uj // 2:
