@@ -132,6 +132,8 @@ class RowSync:
         With `job`, the condition may depend only on that job and on the states of nodes. The job's
         row is then kept current, even if the job does not involve this node.
         """
+        if job and not self._reconciler.revision_of(job):
+            await self.find_job(job)  # A row that has left the cache would look deleted.
         if predicate():
             return True
         changed = asyncio.Event()
