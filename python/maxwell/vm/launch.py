@@ -207,7 +207,8 @@ def wrap(
     names = {*VARIABLES} - {"PATH"} | {*confinement.env}
     passed = {name: value for name, value in environ.items() if name in names}
     passed = confinement.blank_keys(passed, network)
-    process = resolve_process(prepared.image, spec.command, spec.user)
+    writable = [share.guest for share in shares if not share.read_only]
+    process = resolve_process(prepared.image, spec.command, spec.user, writable)
     account, directory = process.account, process.directory or shares[0].guest
     variables = process_variables(prepared.image, account, passed, confinement.env)
     variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": directory}

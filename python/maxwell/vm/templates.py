@@ -59,7 +59,8 @@ def ensure_template(machine: Machine, sandbox: Sequence[str], progress: Progress
         with (path.parent / ".lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not _is_usable(path):
-                problem = "replacing a corrupt" if path.exists() else "creating a"
+                fault = "corrupt" if (path / MANIFEST).exists() else "rejected"
+                problem = f"replacing a {fault}" if path.exists() else "creating a"
                 cores = f"{machine.vcpus} core{'s' * (machine.vcpus > 1)}"
                 progress(f"{problem} VM template with {machine.memory_mib} MiB and {cores}")
                 _build(path, machine, sandbox)

@@ -168,6 +168,10 @@ def test_settings_are_applied_or_reported(maxwell: Maxwell, here: Path) -> None:
     given = resolve_process(image, ["id"], "")
     assert given[:3] == (("id",), Account(), "")
     assert given.warnings[0].endswith("ENTRYPOINT entry, USER app (see --user), WORKDIR /srv/")
+    assert given.warnings[1:] == (warning,)
+    for shared, is_lost in (("/srv", False), ("/sr", True), ("/srv/out", True)):
+        warnings = resolve_process(image, [], "", [shared]).warnings
+        assert ("runs in /srv, which is not copied back" in warnings[-1]) == is_lost
 
     released = replace(image, config=None, env=process.BUILT_IMAGE_ENV, names=("default:latest",))
     assert resolve_process(released, ["git"], "").warnings == (process.OUTDATED_DEFAULT,)

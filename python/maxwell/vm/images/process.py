@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.schema import ENTRY_POINT
@@ -41,15 +42,25 @@ class ImageProcess(NamedTuple):
     warnings: tuple[str, ...]
 
 
-def resolve_process(image: Image, command: Sequence[str], user: str) -> ImageProcess:
+def resolve_process(
+    image: Image, command: Sequence[str], user: str, shared: Collection[str] = ("/",)
+) -> ImageProcess:
     """Returns the image's own process for `ENTRY_POINT`. Otherwise `user` defaults to root.
+
+    `shared` has the directories of the guest that are copied back.
 
     Raises:
         ConfigError: MX1001 if there is nothing to run, or the user is unknown.
     """
     command = () if tuple(command) == ENTRY_POINT else command
     config = image.config or ImageConfig()
-    texts = _warnings(image, command, user)
+    directory = posixpath.normpath(f"/{config.workdir.lstrip('/')}")
+    texts = list(_warnings(image, command, user))
+    if not command and not any(map(PurePosixPath(directory).is_relative_to, shared)):
+        texts.append(
+            f"the entry point runs in {directory}, which is not copied back; to keep its results, "
+            "have it write to the job's working directory or a --dir"
+        )
     warnings = tuple(printable(text.encode(errors="replace"), 1_000) for text in texts)
     if command:
         account = _read_account(image, user) if user else Account()
@@ -61,7 +72,6 @@ def resolve_process(image: Image, command: Sequence[str], user: str) -> ImagePro
             code="MX1001",
             hint=f"give a command{earlier}",
         )
-    directory = posixpath.normpath(f"/{config.workdir.lstrip('/')}")
     return ImageProcess(argv, _read_account(image, user or config.user), directory, warnings)
 
 
@@ -98,11 +108,11 @@ def _warnings(image: Image, command: Sequence[str], user: str) -> Iterator[str]:
                 f"root owns all files in {image.label}, which is from an earlier release; a new "
                 "import keeps their owners"
             )
-    elif not command:
-        if config.unapplied:
-            yield config.unapplied_warning
-    elif skipped := list(_skipped_settings(config, command, user)):
+        return
+    if command and (skipped := list(_skipped_settings(config, command, user))):
         yield f"image settings that apply only without a command: {', '.join(skipped)}"
+    if config.unapplied:
+        yield config.unapplied_warning
 
 
 def _skipped_settings(config: ImageConfig, command: Sequence[str], user: str) -> Iterator[str]:
