@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import tarfile
 from pathlib import Path
 from random import Random
@@ -15,6 +16,7 @@ from cluster.test_job_directories import Job, sh
 from maxwell.client.submission import submission
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, VmJob
+from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.jobs import workdir_transfer
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
@@ -186,3 +188,21 @@ def test_results_never_replace_environments_or_keys(job):
     assert "the path is protected" in "".join(warnings)
     assert names(job.home / "env") == ["pyvenv.cfg"]
     assert KEY in (job.home / ".env").read_text()
+
+
+def test_ignore_file_is_forwarded_as_an_option_that_an_older_home_rejects(job):
+    (job.home / ".maxwellignore").write_text("data")
+    sent, router = {}, Router(job)
+    proxy = SimpleNamespace(to=lambda _node, **request: sent.update(request))
+    handlers = SimpleNamespace(router=router)
+    forwarder = HomeForwarder(router._member, handlers, None, proxy, job.uploads)
+    work = submission(["true"], {"cwd": job.home, "carry": True})
+    asyncio.run(forwarder._forward(work, "lab", "b"))
+    assert json.loads(sent["body"])["submission"]["process"]["exclude"] == ["data"]
+
+
+def test_ignore_file_adds_no_option_to_a_carried_module(job):
+    (job.home / ".maxwellignore").write_text("data")
+    (job.home / "m.wat").write_text('(module (func (export "_start")))')
+    work = replace(submission(job.home / "m.wat", {}), carry=True, folder=str(job.home))
+    assert "exclude" not in json.loads(asyncio.run(Router(job).submit(work)).work)["process"]

@@ -127,6 +127,8 @@ class HomeForwarder:
         spec = await with_image_digest(spec)
         spec.id = spec.id or secrets.token_hex(16)
         directory = await self._handlers.router.pack(submission)
+        if directory:  # An older home ignores `directory.patterns`, but rejects `exclude` by name.
+            spec = directory.add_patterns(spec)
         proxy = self._proxy.to(
             node,
             grant=None,

@@ -37,7 +37,7 @@ from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pi
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
 from maxwell.config.exclusions import directory_patterns, requested_patterns
-from maxwell.config.job_rules import requests_vm
+from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.validation import check_in_place
@@ -76,6 +76,12 @@ class CarriedDirectory(msgspec.Struct, frozen=True):
     excluded: tuple[str, ...] = ()
     patterns: tuple[str, ...] = ()
     """The patterns of its ignore file and of `exclude`."""
+
+    def add_patterns(self, spec: api.Submission) -> api.Submission:
+        """Returns a job that keeps the patterns even if the ignore file changes."""
+        if not (self.patterns and spec.process and runs_command(spec.process)):
+            return spec
+        return replace(spec, process={**spec.process, "exclude": [*self.patterns]})
 
 
 class _PreparedJob(NamedTuple):
@@ -244,8 +250,7 @@ class SubmissionRouter:
                 spec = await with_image_digest(spec)
             vm = VmJob(image=image_digest(spec), memory_max_bytes=config.memory_max_bytes)
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
-        if carried.patterns:  # The job keeps them even if the ignore file changes.
-            spec = replace(spec, process={**(spec.process or {}), "exclude": [*carried.patterns]})
+        spec = carried.add_patterns(spec)
         if vm is not None:
             vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
