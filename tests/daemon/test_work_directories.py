@@ -19,6 +19,8 @@ from maxwell.daemon.storage import work_directories
 from maxwell.daemon.storage.uploads import UploadError
 from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
 from maxwell.errors import ConfigError, NodeError
+from support.git import COMMIT, shell
+from support.vm_files import read_tree, write_tree
 
 
 @pytest.fixture
@@ -210,3 +212,41 @@ def test_retried_submission_leaves_one_directory(tmp_path):
     for _ in range(2):
         asyncio.run(service.submit(Submission(id="key"), messages.Submit("key", (process,))))
     assert [path.name for path in (tmp_path / "workdirs").iterdir()] == [accepted[0].directory_id]
+
+
+def test_download_applies_the_exclusions_of_the_job(store, tmp_path):
+    local = write_tree(tmp_path / "local", {".maxwellignore": "*.log"})
+    directory_id = store.create("alice", None, ("!keep.log", "*.key"))
+    write_tree(store.path(directory_id), {"keep.log": "job"})
+    assert download(store, directory_id, local, tmp_path) == ([], True)
+    write_tree(store.path(directory_id), {"a.key": "job"})
+    download(store, directory_id, local, tmp_path)
+    assert read_tree(local).keys() == {".maxwellignore", "keep.log"}
+
+
+def test_download_that_omits_a_result_is_incomplete(store, tmp_path):
+    directory_id = store.create("alice", None)
+    write_tree(store.path(directory_id), {"a.log": "job"})
+    local = write_tree(tmp_path / "local", {".maxwellignore": "*.log"})
+    (warning,), is_complete = download(store, directory_id, local, tmp_path)
+    assert ".maxwellignore" in warning
+    assert not is_complete
+
+
+def test_repeated_download_completes_only_its_own_repository(store, tmp_path):
+    local, directory_id = tmp_path / "local", store.create("alice", None)
+    shell(store.path(directory_id), f"git init -q r; cd r; {COMMIT}")
+    for damage in (":", "rm -r r/.git/refs r/.git/config", ":"):
+        assert download(store, directory_id, local, tmp_path)[1]
+        shell(local, damage)
+    assert shell(local / "r", "git log --format=%s; git tag mine") == "first\n"
+    assert not download(store, directory_id, local, tmp_path)[1]
+    assert not list(local.rglob("*.job"))
+
+
+@pytest.mark.parametrize(("pattern", "sent"), [("*.log", None), (".*", [".*"])])
+def test_ignore_file_becomes_an_option_only_if_it_is_not_uploaded(tmp_path, pattern, sent):
+    local = write_tree(tmp_path / "local", {".maxwellignore": pattern})
+    with (tmp_path / "upload.tar").open("wb") as out:
+        work, _, _ = pack_directory(Submission(process={"vm": True}, folder=str(local)), out)
+    assert work.process.get("exclude") == sent

@@ -117,6 +117,7 @@ class ArchiveRow(Row):
 class Carry(ArchiveRow):
     name = "carry"
     _vm = None
+    _is_confined = False
 
     def start(self) -> None:
         (self.root / "state").mkdir()
@@ -136,9 +137,19 @@ class Carry(ArchiveRow):
     def deliver(self) -> str:
         digest, warnings, _ = self._saved
         warnings += self._directories.write_back(
-            digest, self._sent, self.home, JOB, self._vm, patterns=self._patterns
+            digest,
+            self._sent,
+            self.home,
+            JOB,
+            self._vm,
+            patterns=self._patterns,
+            is_confined=self._is_confined,
         ).warnings
         return "\n".join(warnings)
+
+
+class ConfinedCarry(Carry):
+    name, _is_confined = "confined-carry", True
 
 
 class ClusterVm(Carry):

@@ -7,7 +7,7 @@ import pytest
 
 from support.git import COMMIT, shell
 from support.vm_files import read_tree, write_tree
-from support.write_back import Carry, ClusterVm, LocalVm, Upload
+from support.write_back import Carry, ClusterVm, ConfinedCarry, LocalVm, Upload
 
 IGNORE = {".maxwellignore": "build/\n*.pyc\n.env\n*.log\n!keep.log\n"}
 EXCLUDED = {
@@ -17,7 +17,7 @@ EXCLUDED = {
 }
 
 
-@pytest.fixture(params=[LocalVm, ClusterVm, Carry, Upload], ids=lambda row: row.name)
+@pytest.fixture(params=[LocalVm, ClusterVm, ConfinedCarry, Upload], ids=lambda row: row.name)
 def start(request, tmp_path):
     with ExitStack() as stack:
 
@@ -93,7 +93,9 @@ def test_new_repository_has_no_hooks_or_settings(start):
 
 def test_new_bare_repository_is_inactive_until_renamed(start):
     row = start({})
-    assert "bare git repository" in run(row, f"git init -q; {COMMIT}; git clone -q --bare . bare")
+    report = run(row, f"git init -q; {COMMIT}; git clone -q --bare . bare")
+    assert "bare git repository" in report
+    assert "conflict" not in report
     shell(row.home, "! git --git-dir bare log")
     (aside,) = row.home.glob(f"bare/*.{row.suffix}")
     aside.rename(aside.with_suffix(""))
@@ -137,3 +139,34 @@ def test_repository_that_the_user_creates_meanwhile_is_untouched(start):
     shell(row.home, "git init -q")
     assert "protected" in run(row, f"git init -q; {COMMIT}")
     assert shell(row.home, "find .git/objects .git/refs -type f") == ""
+
+
+@pytest.mark.parametrize("ignored", ["", "sub/"])
+@pytest.mark.parametrize("options", ["", "--bare", "--separate-git-dir ../elsewhere"])
+def test_hooks_of_a_repository_in_another_directory_are_protected(start, ignored, options):
+    setup = f"git init -q {options} d/sub; git -C d/sub config core.hooksPath ../../a"
+    row = start({"a/pre-commit": "host", ".maxwellignore": ignored}, setup)
+    assert "as a hook" in run(row, "echo job > a/pre-commit")
+    assert (row.home / "a/pre-commit").read_text() == "host"
+
+
+@pytest.mark.parametrize("script", [": > $f", "rm $f", "rm $f; mkdir $f; touch $f/x"])
+def test_existing_ignore_file_is_protected_at_any_depth(start, script):
+    row = start({"old/.maxwellignore": "secret"})
+    assert "later jobs" in run(row, f"cp -r old new; f=old/.maxwellignore; {script}")
+    for name in ("old", "new"):
+        assert read_tree(row.home / name) == {".maxwellignore": "secret"}
+
+
+def test_refused_git_directory_is_reported_without_its_content(start):
+    report = run(start({}), f"git init -q; {COMMIT}; git worktree add -q w")
+    assert "'.git/worktrees'" in report
+    assert "worktrees/" not in report
+
+
+@pytest.mark.parametrize("start", [Carry], indirect=True)
+def test_unconfined_command_returns_everything_in_git(start):
+    row = start({}, "git init -q")
+    script = f"git config core.splitIndex true; {COMMIT}; mkdir .git/annex; touch .git/annex/x"
+    assert run(row, f"{script}; mkdir -p d/.git; echo job > d/.git/config") == ""
+    shell(row.home, f"diff -r . {row.work}")

@@ -12,6 +12,7 @@ from maxwell.util.write_back.git.layout import has_signature
 from maxwell.vm.files import share_tree
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.transfer import FileTransfer
+from support.git import shell
 from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
 from vm.test_files_write_back import start
 
@@ -73,3 +74,34 @@ def test_time_for_matching_is_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(share_tree, "_MATCHING_NS_MAX", -share_tree._MATCHING_NS_PER_ENTRY - 1)
     with pytest.raises(VmError, match="too long to match"):
         plan_shares(write_tree(tmp_path, {"a": ""}), (), {}, patterns=["b"])
+
+
+@pytest.mark.parametrize("repository", ["project", "project/work", "project/work/sub"])
+def test_hooks_in_another_share_are_protected(tmp_path, repository):
+    hooks = write_tree(tmp_path, {"project/work": None, "hooks/update": "host"}) / "hooks"
+    shell(tmp_path, f"git init -q {repository}; git -C {repository} config core.hooksPath {hooks}")
+    transfer = start(tmp_path / "project/work", dirs=[DirConfig(guest=str(hooks), host=hooks)])
+    transfer.feed(change_set(file("update", "job"), share=1))
+    assert read_tree(hooks) == {"update": "host"}
+
+
+def test_renamed_repository_is_reported_as_left_behind(tmp_path):
+    git = write_tree(tmp_path / "old/.git", {"HEAD": "host"})
+    transfer = start(tmp_path, dirs=[DirConfig(guest=str(git), host=git)])
+    transfer.feed(change_set(directory("new"), directory("new/.git"), deleted("old")))
+    (warning,) = transfer.take_warnings()
+    assert "still holds the protected path 'old/.git'" in warning
+    transfer.feed(change_set(file("new/.git/HEAD", "job")))
+    assert "created a git repository" in transfer.take_warnings()[0]
+
+
+def test_file_that_becomes_protected_while_it_arrives_is_refused(tmp_path):
+    transfer = start(tmp_path)
+    stream = change_set(directory(".git"), file(".git/config", "content"))
+    middle = stream.index(b"content") + 1
+    transfer.feed(stream[:middle])
+    (tmp_path / ".git").rename(tmp_path / "moved")
+    (tmp_path / ".git").write_text("gitdir: moved")
+    transfer.feed(stream[middle:])
+    assert read_tree(tmp_path / "moved") == {}
+    assert "protected" in " ".join(transfer.take_warnings())

@@ -23,11 +23,17 @@ from maxwell.util.archive.directory_tarball import (
     is_larger_than,
     write_archive,
 )
-from maxwell.util.archive.ignore_rules import IgnoreRules
+from maxwell.util.archive.ignore_rules import IGNORE_FILE, IgnoreRules
 from maxwell.util.archive.largest_entry import exclusion_hint
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import DELETED, ORIGIN, Manifest, extract_changes
+from maxwell.util.write_back.archive_reader import (
+    DELETED,
+    EXCLUDE,
+    ORIGIN,
+    Manifest,
+    extract_changes,
+)
 from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import NOT_COPIED
 
@@ -83,7 +89,7 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
         ) from error
     digest, size = digest_and_size(Path(out.name))
     process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
-    if patterns:  # The node applies them to the results.
+    if rules.matches(IGNORE_FILE, is_directory=False):  # Otherwise the node reads the file.
         process["exclude"] = list(patterns)
     work = replace(work, process=process, directory=digest, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
@@ -129,6 +135,7 @@ def write_results(
         reuses_conflict_copies=True,
         guards_settings=True,
         continues_repositories=False,
+        keeps_excluded=True,
     )
     try:
         # msgspec's decoder rejects the lone surrogates of a name that is not UTF-8.
@@ -136,6 +143,7 @@ def write_results(
         directory.mkdir(parents=True, exist_ok=True)
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
         deleted = map(str, before.pop(DELETED, ())[1:])
+        exclude = requested_patterns({"exclude": list(before.pop(EXCLUDE, ())[1:])})
         # The node wrote the manifest, and no upload has a repository.
         before = {path: entry for path, entry in before.items() if ".git" not in path.split("/")}
         return extract_changes(
@@ -143,7 +151,7 @@ def write_results(
             before,
             directory.resolve(),
             policy,
-            patterns=directory_patterns(directory),
+            patterns=directory_patterns(directory, exclude),
             is_origin=is_origin,
             deleted=deleted,
         )

@@ -19,6 +19,7 @@ from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
 from maxwell.cluster.jobs.workdir_transfer import RETAIN_DAYS, Delivery, undelivered_path
 from maxwell.config.exclusions import requested_patterns
+from maxwell.config.job_rules import is_enabled
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -41,8 +42,8 @@ class SavedResults(NamedTuple):
     """Why some are missing."""
 
 
-def _patterns(row: JobRow) -> tuple[str, ...]:
-    return requested_patterns(msgspec.json.decode(row.work or "{}", type=Submission).process)
+def _process(row: JobRow) -> dict[str, object]:
+    return msgspec.json.decode(row.work or "{}", type=Submission).process or {}
 
 
 class ResultDelivery:
@@ -62,7 +63,7 @@ class ResultDelivery:
         member = self._member
         baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
         saved = await asyncio.to_thread(
-            member.directories.save, directory, baseline, _patterns(row)
+            member.directories.save, directory, baseline, requested_patterns(_process(row))
         )
         copies, warnings = [member.name], list(saved.warnings)
         if saved.digest not in ("", row.sent):
@@ -148,7 +149,8 @@ class ResultDelivery:
                     directory,
                     row.name,
                     row.vm,
-                    patterns=_patterns(row),
+                    patterns=requested_patterns(_process(row)),
+                    is_confined=is_enabled(_process(row), "confine"),
                 )
         except Exception as cause:
             error = as_job_error(cause)

@@ -197,6 +197,7 @@ class JobDirectories:
         vm: VmJob | None = None,
         *,
         patterns: tuple[str, ...] = (),
+        is_confined: bool = False,
     ) -> Delivery:
         """Writes a job's changes to the directory it was submitted from.
 
@@ -207,6 +208,7 @@ class JobDirectories:
             job: the job's name, which is appended to the names of conflicting files.
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.
+            is_confined: protects git's settings and ignore files, as for a VM.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
@@ -223,7 +225,7 @@ class JobDirectories:
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
             policy = Policy(
                 file_name(job),
-                guards_settings=True,
+                guards_settings=is_confined or vm is not None,
                 applies_deletions=vm is not None and not vm.has_unsaved_files,
                 allows_outside_links=vm is not None,
                 reuses_conflict_copies=True,

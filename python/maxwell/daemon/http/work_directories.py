@@ -48,8 +48,9 @@ class WorkDirectoryService:
 
             await self._engine.request(messages.ListGrants(), messages.GrantList)  # Not revoked.
             owner = read_grant(REQUEST_GRANT.get(), issuer_key_for(REQUEST_GRANT.get())).id
+        exclude = operation.processes[0].exclude
         async with self._extracting:
-            directory_id = await asyncio.to_thread(self._create, owner, body.directory)
+            directory_id = await asyncio.to_thread(self._create, owner, body.directory, exclude)
         path = self._directories.path(directory_id)
         processes = (
             replace(p, folder=path, directory_id=directory_id) for p in operation.processes
@@ -67,9 +68,9 @@ class WorkDirectoryService:
                 await asyncio.to_thread(self._directories.remove, directory_id)
         return names
 
-    def _create(self, owner: str, digest: str) -> str:
+    def _create(self, owner: str, digest: str, exclude: tuple[str, ...]) -> str:
         archive = self._uploads.link_as(digest, "directory.tar") if digest else None
-        return self._directories.create(owner, archive)
+        return self._directories.create(owner, archive, exclude)
 
     async def download(self, name: str, *, manifest: bool) -> Response:
         """Responds with the changes to a job's directory, or with the manifest of its upload."""

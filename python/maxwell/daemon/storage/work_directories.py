@@ -28,10 +28,16 @@ from maxwell.util.archive.directory_walk import open_directory, remove_tree, wal
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import DELETED, ORIGIN, extract_all, manifest_entry
+from maxwell.util.write_back.archive_reader import (
+    DELETED,
+    EXCLUDE,
+    ORIGIN,
+    extract_all,
+    manifest_entry,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Sequence
     from pathlib import Path
 
     from maxwell.util.archive.directory_walk import TreeEntry
@@ -60,12 +66,13 @@ class WorkDirectories:
         """Returns the path in which a job runs."""
         return self._root / directory_id / _FILES
 
-    def create(self, owner: str, archive: Path | None) -> str:
+    def create(self, owner: str, archive: Path | None, exclude: Sequence[str] = ()) -> str:
         """Extracts an untrusted archive into a new directory, and returns the directory's ID.
 
         Args:
             owner: the ID of the grant whose quota applies, or another alphanumeric string.
             archive: a tar file, or None for an empty directory.
+            exclude: the job's patterns, which the client applies when it downloads the results.
 
         Raises:
             UploadError: MX2022 if the archive is invalid or does not fit.
@@ -76,7 +83,7 @@ class WorkDirectories:
                 self._root.mkdir(mode=0o700, exist_ok=True)
                 size = 0 if archive is None else check_archive(archive, DIRECTORY_BYTES_MAX)
                 self._check_quota(owner, size)
-                self._fill(self.path(directory_id), archive)
+                self._fill(self.path(directory_id), archive, exclude)
         except (OSError, tarfile.TarError) as error:
             self.remove(directory_id)
             if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -94,7 +101,7 @@ class WorkDirectories:
         manifest = self._uploaded(directory_id)
         with suppress(OSError), open_directory(self.path(directory_id)) as fd:
             present = {entry.path for entry in walk(fd, SkippedPaths().add)}
-            if deleted := manifest.keys() - present - {ORIGIN}:
+            if deleted := manifest.keys() - present - {ORIGIN, EXCLUDE}:
                 manifest[DELETED] = [stat.S_IFDIR, *sorted(deleted)]
         return json.dumps(manifest).encode()
 
@@ -165,9 +172,11 @@ class WorkDirectories:
         if size + FREE_BYTES_MIN > shutil.disk_usage(self._root).free:
             raise _disk_full_error()
 
-    def _fill(self, files: Path, archive: Path | None) -> None:
+    def _fill(self, files: Path, archive: Path | None, exclude: Sequence[str]) -> None:
         files.mkdir(mode=0o700, parents=True)
         manifest = {} if archive is None else extract_all(archive, files)
+        if exclude:
+            manifest[EXCLUDE] = (stat.S_IFDIR, *exclude)
         files.with_name(_MANIFEST).write_text(json.dumps(manifest))
 
 

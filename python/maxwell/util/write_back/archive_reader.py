@@ -13,16 +13,16 @@ import os
 import stat
 import tarfile
 import zlib
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.util.archive.directory_tarball import file_mode
-from maxwell.util.archive.directory_walk import open_directory
+from maxwell.util.archive.directory_walk import open_directory, walk
 from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.util.user_file_io import CHUNK_BYTES
 from maxwell.util.write_back.baseline import Baseline, Fingerprint
 from maxwell.util.write_back.policy import Policy
-from maxwell.util.write_back.report import NOT_DELETED, NOT_WRITTEN, PROTECTED, Report
+from maxwell.util.write_back.report import NOT_DELETED, NOT_WRITTEN, Report
 from maxwell.util.write_back.writer import WriteBack
 
 if TYPE_CHECKING:
@@ -39,6 +39,8 @@ ORIGIN: Final = "."
 """The member, and the manifest entry, whose comment identifies the archived directory."""
 DELETED: Final = "/"
 """The manifest entry that lists the paths that the job has deleted, after a type."""
+EXCLUDE: Final = "/exclude"
+"""The manifest entry that lists the patterns of the job's `exclude`, after a type."""
 
 
 def extract_all(source: Path, root: Path) -> Manifest:
@@ -111,7 +113,11 @@ def extract_changes(
     writer = WriteBack(str(root), baseline, policy, Report(), protected)
     failed = failed or SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
-        missing = before.keys() - _manifest(archive).keys()
+        after = _manifest(archive)
+        missing = before.keys() - after.keys()
+        for path in () if policy.continues_repositories else after:
+            if os.path.basename(path) == ".git" and _is_extracted_from(after, root, path):
+                baseline.written[os.fsencode(path)] = Fingerprint(stat.S_IFDIR | stat.S_IRWXU)
         # `tarfile` takes a truncated header for the end, and the rest would look deleted.
         if os.pread(file.fileno(), tarfile.BLOCKSIZE, archive.offset) != bytes(tarfile.BLOCKSIZE):
             raise tarfile.ReadError("truncated archive")
@@ -124,6 +130,21 @@ def extract_changes(
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)
     return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
+
+
+def _is_extracted_from(manifest: Manifest, root: Path, path: str) -> bool:
+    """Returns whether a directory has only entries of an archive, with their modification times.
+
+    Sizes are not compared, because git's configuration and index are rewritten.
+    """
+    unreadable = SkippedPaths()
+    with suppress(OSError, ValueError), open_directory(root / path) as fd:
+        for entry in walk(fd, unreadable.add, prefix=f"{path}/"):
+            found, expected = manifest_entry(entry), manifest.get(entry.path, ())
+            if (found[:1], found[2:3]) != (expected[:1], expected[2:3]):
+                return False
+        return not unreadable.has_data
+    return False
 
 
 def has_same_entries(first: Path, second: Path) -> bool:
@@ -169,7 +190,7 @@ def _put_changes(
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
     if refusal := writer.filter.refusal(path, int(_describe(member)[0])):
         if refusal.is_protected:  # The node then keeps the results.
-            raise OSError(errno.EPERM, PROTECTED)
+            raise OSError(errno.EPERM, refusal.reason)
         writer.report.add(NOT_WRITTEN, refusal.reason, refusal.path)
         return
     if "/" in path and not writer.baseline.versions(os.path.dirname(path)):

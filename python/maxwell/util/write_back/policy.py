@@ -22,3 +22,5 @@ class Policy(NamedTuple):
     continues_repositories: bool = True
     """Whether it may add to a `.git` that a job has created, so that a delivery can be repeated.
     Unsafe unless those that predate the job are copied or protected."""
+    keeps_excluded: bool = False
+    """Whether an excluded result counts as not delivered, since the job had other patterns."""

@@ -25,7 +25,7 @@ class Refusal(NamedTuple):
     reason: str
     path: str
     is_protected: bool = False
-    """Whether the entry is a result that belongs at a protected path."""
+    """Whether the entry is a result that the node should keep."""
 
 
 class Report:

@@ -303,10 +303,11 @@ class WriteBack:
         is_repository = self.filter.completes_repository(path)
         self._rename(path, other)
         if current is None or not self.baseline.is_unchanged(path, current):
-            reason = self._reason(path, is_deleted=current is None)
+            outcome, reason = RENAMED, self._reason(path, is_deleted=current is None)
             if is_repository:
+                outcome = "saved under a new name"
                 reason = f"{_BARE_REPOSITORY}; review its config and hooks, then remove the suffix"
-            self.report.add(RENAMED, reason, self.baseline.host_path(path))
+            self.report.add(outcome, reason, self.baseline.host_path(path))
             return
         if path in self._displaced:
             raise OSError(errno.EINVAL, "sent more than once")

@@ -65,11 +65,13 @@ class FileTransfer:
             baseline.resume(share.host)
         self._report = Report()
         writers: dict[int, WriteBack] = {}
+        trees = {host: self._baselines[index] for host, index in originals(shares).items()}
         for index in originals(shares).values():
             share, baseline = shares[index], self._baselines[index]
             if not share.read_only:
                 writer = writers[index] = share_writer(share, baseline, self._report)
                 writer.policy = writer.policy._replace(reuses_conflict_copies=is_recovery)
+                writer.filter.trees = trees
         self._applier = ChangeApplier(shares, writers, limit_bytes, is_recovery=is_recovery)
         self._parser = ChangeParser(self._applier)
         self._error: VmError | None = None

@@ -43,10 +43,12 @@ def admit(writer: WriteBack, record: Record) -> bool:
         writer.report.add(outcome, shown.reason, shown.path)
         return False
     parent, _, name = path.rpartition("/")
-    is_marker = name == ".git" or (parent and name in ENVIRONMENT_MARKERS)
+    # An empty `.git` is only the mount point of a `--dir` whose parent was renamed.
+    is_repository = f"/{path}".endswith("/.git/HEAD")
+    is_marker = is_repository or (parent and name in ENVIRONMENT_MARKERS)
     if is_marker and record.kind != Kind.DELETED and not writer.baseline.versions(path):
-        if name == ".git":
-            writer.report.add("the VM created a git repository", _REUSE, path)
+        if is_repository:
+            writer.report.add("the VM created a git repository", _REUSE, parent)
         else:
             advice = f"it needs the image's Python, and activating it runs the VM's code; {_REUSE}"
             writer.report.add("the VM created a virtual environment", advice, parent)

@@ -47,7 +47,7 @@ class GitGuard:
         root: the host directory.
         baseline: what the job has received and sent.
         report: receives warnings about rewritten files.
-        omitted: relative paths that the job did not receive, among which are repositories.
+        repositories: directories whose settings apply besides those on the way to an entry.
         continues: whether to complete a repository that an interrupted write-back has begun.
     """
 
@@ -56,7 +56,7 @@ class GitGuard:
         root: str,
         baseline: Baseline,
         report: Report,
-        omitted: Iterable[str],
+        repositories: Iterable[str],
         *,
         continues: bool,
     ) -> None:
@@ -71,9 +71,8 @@ class GitGuard:
         for directory in itertools.accumulate(self._root.split("/"), "{}/{}".format):
             if role := self._role(directory):
                 self._outer = directory if role == "git" else ""
-        for path in omitted:
-            if path.endswith("/.git"):
-                self._role(f"{self._root}/{os.path.dirname(path)}")
+        for directory in repositories:
+            self._role(directory)
 
     def refusal(self, path: str, kind: int) -> Refusal | None:
         """See `PathFilter.refusal`."""
@@ -92,7 +91,13 @@ class GitGuard:
                 inner.lower() not in layout.SIGNATURE_NAMES
                 and any(layout.is_history(inner, old) for old in (stat.S_IFREG, stat.S_IFDIR))
             )
-        return None if is_allowed else Refusal(_NOT_HISTORY, path)
+        if is_allowed:
+            return None
+        # A refused directory is reported once, without its content.
+        top, _, rest = inner.partition("/")
+        if not (layout.is_history(top, stat.S_IFDIR) or layout.is_template(top, stat.S_IFDIR)):
+            path = path.removesuffix(f"/{rest}")
+        return Refusal(_NOT_HISTORY, path)
 
     def is_active(self, path: str) -> bool:
         """Returns whether git would read or run an entry of any type at exactly this path."""
@@ -117,7 +122,7 @@ class GitGuard:
         found = self._locate(path, stat.S_IFREG)
         if not isinstance(found, _Location):
             if found:
-                self._report.add(NOT_WRITTEN, *found)
+                self._report.add(NOT_WRITTEN, found.reason, found.path)
             return found is None
         if found.inner == "index":
             return self._clean_index(path, file, found)
