@@ -135,7 +135,9 @@ def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
 def test_home_exposes_only_interpreter(workspace: Workspace) -> None:
     home = Path("~").expanduser()
     program = f"import os; print(os.path.exists({str(home)!r}) and os.listdir({str(home)!r}))"
-    result = workspace.confined("--", sys.executable, "-c", program)
+    # The sandbox also provides the Python on PATH, which may be another installation.
+    environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    result = workspace.confined("--", sys.executable, "-c", program, env=environ)
     assert result.returncode == 0, result.stderr
     seen = set(eval(result.stdout) or ())
     needed = {Path(sys.base_prefix), Path(sys.prefix)}
