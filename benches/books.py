@@ -66,7 +66,10 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     ledger.mint(leases * FUNDS, line="opening")
     ledger.open_account("default")
     ledger.fund_account("default", leases * FUNDS)
-    entries = {pid: SimpleNamespace(number=pid, slot_index=pid, results=0) for pid in range(leases)}
+    entries = {
+        pid: SimpleNamespace(number=pid, slot_index=pid, results=0, gpu=None, gpu_owed_uj=0)
+        for pid in range(leases)
+    }
     slots = {pid: SimpleNamespace(**dict.fromkeys(FIELDS, 0)) for pid in entries}
     books.commit_boot(BootRecord(boot=1), ledger)
     books.track(

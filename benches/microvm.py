@@ -6,6 +6,8 @@ process. Figures are CPU time unless stated. `MAXWELL_VM_MONITOR` selects the mo
 - A start from a template, including the runner, may cost at most a quarter of a bare cold boot.
 - A second start in an unchanged directory of 20,000 files and 1 GiB may cost at most three times as
   much as one in an empty directory, including all of Maxwell's processes.
+- An `exec` of `true` may cost at most a fifth of a start: in the job's own processes, which are
+  billed, and in all processes, through the Python client and the command line.
 - A CPU-bound guest may cost at most 2 % more than in the bare monitor, including all of Maxwell's
   processes. The monitors run at the same time on one core, which cancels changes in its speed.
 - Billed CPU time must be within 2 % of the kernel's CPU clocks of the runner and the monitor.
@@ -26,7 +28,7 @@ from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness import emit, note, parse_options
 from harness.vms import (
@@ -40,10 +42,16 @@ from harness.vms import (
     tree_cpu_s,
     vm_launch,
 )
+from maxwell.client.temporary_node import LocalNode
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.monitors.selection import select_backend
+from node import daemon_pids
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 START_TIMES_BOOT: Final = 0.25
+EXEC_TIMES_START: Final = 0.2
 LARGE_TIMES_EMPTY: Final = 3
 OVERHEAD_MAX: Final = 0.02
 BILLING_ERROR_MAX: Final = 0.02
@@ -281,6 +289,55 @@ def command_line_cpu_s(directory: Path) -> float:
     return children_cpu_s() - before_s
 
 
+def measure_exec(directory: Path, runs: int, count: int, *, has_targets: bool) -> None:
+    with LocalNode(["--cells", "1", "--power", "1 kW"]) as node:
+        job = node.submit(["sleep", "infinity"], vm=True, cwd=directory, funds="1 kJ")
+        job.exec(["true"], check=True)  # Waits for the VM to start.
+        engine = daemon_pids(node)["engine"]
+        runner = parent_of(parent_of(monitor_of(engine)))
+
+        def clocks_s() -> tuple[float, float]:
+            return tree_cpu_s(runner), tree_cpu_s(engine) + time.process_time() + children_cpu_s()
+
+        def costs_s(run: Callable[[], object]) -> list[float]:
+            """Returns the mean CPU time of a call in the job, and in all processes."""
+            before = clocks_s()
+            for _ in range(count):
+                run()
+            return [(b - a) / count for a, b in zip(before, clocks_s(), strict=True)]
+
+        argv = [sys.executable, "-m", "maxwell", "exec", job.name, "--", "true"]
+        environ = os.environ | {"MAXWELL_NODE": node.info().state}
+        # Starts and execs alternate, so that changes in the CPU's speed affect both.
+        rounds = [
+            (
+                billed_s(directory, "true"),
+                command_line_cpu_s(directory),
+                *costs_s(lambda: job.exec(["true"], check=True)),
+                costs_s(lambda: subprocess.check_call(argv, env=environ))[1],
+            )
+            for _ in range(runs)
+        ]
+        job.kill()
+        job.wait()
+    start_billed_s, start_total_s, job_s, client_s, cli_s = map(median, zip(*rounds, strict=True))
+    total = "all processes of `maxwell run --vm -- true`"
+    for name, cpu_s, where, peer, start_s in (
+        ("vm_exec", job_s, "the job's billed processes", "billed for a start", start_billed_s),
+        ("vm_exec_client", client_s, "all processes, from Python", total, start_total_s),
+        ("vm_exec_cli", cli_s, "all processes, from the command line", total, start_total_s),
+    ):
+        emit(
+            name,
+            cpu_s,
+            "s",
+            what=f"CPU time of an exec of `true` in {where}",
+            times_peer=EXEC_TIMES_START if has_targets else None,
+            peer=peer,
+            peer_value=start_s,
+        )
+
+
 def measure_large_directory(empty: Path, runs: int) -> None:
     large, count = empty.with_name("large"), 20_000
     content = os.urandom(-(-1_024 * MIB // count))
@@ -313,6 +370,8 @@ def main() -> None:
         command_line_wall_s(directory)
         note("microvm: starts")
         measure_start(directory, runs, has_targets=has_targets)
+        note("microvm: exec")
+        measure_exec(directory, 1 if smoke else 11, 3 if smoke else 5, has_targets=has_targets)
         note("microvm: steady state")
         measure_steady_state(directory, runs, 8 if smoke else 40, has_targets=has_targets)
         note("microvm: snapshots and copies")

@@ -1,4 +1,4 @@
-"""Builds the node image, boots it in QEMU and prints a command that reaches it (`make boot`)."""
+"""Builds the node image, boots it in QEMU and prints commands that reach it (`make boot`)."""
 
 from __future__ import annotations
 
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 BOOT_TIMEOUT_S: Final = 1200
 """Twice the daemon's own limit. An emulated first boot takes a few minutes on a loaded host."""
 SHUTDOWN_TIMEOUT_S: Final = 120
+PROGRESS_S: Final = 20
+GUEST_ADDRESS: Final = "10.0.2.15"
 
 
 def main() -> int:
@@ -69,17 +71,25 @@ def boot(options: argparse.Namespace) -> None:
     config = load_config(config_path)
     if not config.token:
         raise VmError(f"{config_path} sets no token", code="MX2214", hint="set token in [access]")
+    hosts = [address.partition("/")[0] for address in config.host.addresses]
+    if (hosts and GUEST_ADDRESS not in hosts) or config.listen not in ("", GUEST_ADDRESS):
+        raise VmError(
+            f"{config_path} sets an address that QEMU does not forward",
+            code="MX2214",
+            hint=f"remove address and listen, or use {GUEST_ADDRESS}",
+        )
     port = free_port(options.port)
     existing = "update" if image.exists() else "refuse"
     build_node_image(image, existing=existing, config=config_path, progress=report)
     if os.environ.get(MONITOR_VARIABLE, "") in ("", "auto", "firecracker"):
         os.environ[MONITOR_VARIABLE] = "qemu"  # Firecracker cannot boot a UEFI disk
     backend = select_backend(progress=report)
+    ssh_port = free_port(0) if config.host.ssh_keys else None
     command = qemu_command(
         backend,
         image,
         directory,
-        ports={port: config.port},
+        ports={port: config.port} | ({ssh_port: 22} if ssh_port else {}),
         cpus=options.cpus,
         memory_mib=options.memory_mib,
         isolated=not options.network,
@@ -89,31 +99,48 @@ def boot(options: argparse.Namespace) -> None:
     with running_qemu(command, directory) as qemu:
         fingerprint = wait_until_ready(qemu, directory)
         url = f"https://127.0.0.1:{port}/?token={config.token}#sha256={fingerprint}"
-        argv = [str(Path(sys.executable).with_name("maxwell")), "submit", "--node", url]
-        argv += ["--wait", "--workdir", "/var/lib/maxwell-work", "--", "uname", "-a"]
         try:
+            report("the addresses on the console are internal to QEMU, which forwards 127.0.0.1")
             report("the node is ready, and Ctrl-C shuts it down; in another terminal, run:")
-            print(shlex.join(argv), flush=True)
+            print("\n".join(example_commands(url, ssh_port)), flush=True)
             if qemu.wait() != 0:
                 raise exit_error(directory)
         except KeyboardInterrupt:
             with suppress(OSError):  # the terminal may have closed
                 report("shutting down; press Ctrl-C again to cut the power")
-            power_off(qemu, SHUTDOWN_TIMEOUT_S)
+            if not power_off(qemu, SHUTDOWN_TIMEOUT_S):
+                raise VmError(
+                    f"the node did not shut down in {SHUTDOWN_TIMEOUT_S} s, so its power was cut",
+                    code="MX2214",
+                    hint=f"it recovers at the next boot; see {directory / CONSOLE_NAME}",
+                ) from None
+
+
+def example_commands(url: str, ssh_port: int | None) -> list[str]:
+    submit = shlex.join([str(Path(sys.executable).with_name("maxwell")), "submit", "--wait"])
+    return [
+        f"export MAXWELL_NODE={shlex.quote(url)}",
+        f"{submit} --workdir /var/lib/maxwell-work -- uname -a",
+        f"{submit} samples:hello.wasm",
+        *([f"ssh -p {ssh_port} root@127.0.0.1"] if ssh_port else []),
+    ]
 
 
 def wait_until_ready(qemu: Popen[bytes], directory: Path) -> str:
     """Returns the certificate's fingerprint once the console shows a reachable node."""
     console = directory / CONSOLE_NAME
-    deadline = time.monotonic() + BOOT_TIMEOUT_S
+    started = reported = time.monotonic()
     status = ""
-    while time.monotonic() < deadline and not status.startswith("failed"):
+    while time.monotonic() < started + BOOT_TIMEOUT_S and not status.startswith("failed"):
         time.sleep(0.5)
         if qemu.poll() is not None:
             raise exit_error(directory)
         status = latest_status(console.read_text(errors="replace"))
         if fingerprint := ready_fingerprint(status):
             return fingerprint
+        if time.monotonic() >= reported + PROGRESS_S:
+            reported = time.monotonic()
+            report(f"waiting for {'the node' if status else 'Linux'}: {reported - started:.0f} s")
     time.sleep(1)  # lets the console finish printing the error
     status = latest_status(console.read_text(errors="replace"))
     raise VmError(

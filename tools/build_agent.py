@@ -30,7 +30,8 @@ def main() -> int:
     if (reason := unsupported_reason()) is not None:
         print(f"warning: building without VM support: {reason}", file=sys.stderr)
         return 0
-    return build(OUTPUT, is_static=True)
+    # QEMU translates code again for each new address, and every exec starts the agent.
+    return build(OUTPUT, is_static=True, flags=("-Crelocation-model=static",))
 
 
 if __name__ == "__main__":

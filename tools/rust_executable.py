@@ -16,12 +16,12 @@ def lacks_static_libc() -> bool:
     return bool(shutil.which("cc")) and not os.path.isabs(subprocess.check_output(argv, text=True))
 
 
-def build(output: Path, *, is_static: bool) -> int:
+def build(output: Path, *, is_static: bool, flags: tuple[str, ...] = ()) -> int:
     """Builds the package that is named like `output`, and returns an exit status."""
     argv = ["cargo", "rustc", "--package", output.name, "--bin", output.name, "--release"]
     argv += ["--locked", "--quiet", "--message-format=json-render-diagnostics"]
     # A profile of its own would compile the dependencies again.
-    argv += ["--", "-Cpanic=abort", "-Cstrip=symbols"]
+    argv += ["--", "-Cpanic=abort", "-Cstrip=symbols", *flags]
     if is_static:
         argv.append("-Ctarget-feature=+crt-static")
     # Flags such as `-C target-cpu=native` would produce code that another processor lacks.

@@ -56,6 +56,11 @@ def available_memory_bytes() -> int:
     with suppress(OSError, IndexError, ValueError):
         fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
         return int(fields[0]) << 10
+    return physical_memory_bytes()
+
+
+def physical_memory_bytes() -> int:
+    """Returns the machine's total memory, whatever the cgroup's limit."""
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 

@@ -135,7 +135,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "must not contain your home directory or system files. Within your home directory, the "
         "command sees only the working directory and its interpreter. Run it from a project "
         "directory that contains the program. The same rules apply to `--dir`, whose guest path "
-        "must not overlap another mount. `--allow-host` must not name a model provider."
+        "must not overlap another mount. `--allow-host` must not name a model provider, and "
+        "`--publish` must not name a port that the sandbox uses for the gateway or `--allow-host`."
     ),
     "MX1061": (
         "The sandbox is unavailable on this system. It requires bubblewrap (`bwrap`) and "
@@ -446,7 +447,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX1740": (
         "The transformer checkpoint cannot be imported. The message lists every unsupported "
         "setting, tensor and file format. Maxwell imports unquantised BERT, GPT-2 and Llama "
-        "checkpoints with safetensors weights; see `maxwell docs transformer-import`."
+        "checkpoints with safetensors weights; see `maxwell docs transformer-model`."
     ),
     "MX1741": (
         "A file of the transformer checkpoint is missing, unreadable, truncated or malformed, is a "
@@ -470,7 +471,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The operation or option does not apply to this kind of model, or is not supported. ONNX "
         "models take an array, language models generate replies and encoders compute embeddings. "
         "Proofs of sampled replies, hidden prompts and per-layer sampling are not supported. See "
-        "`maxwell docs guides/language-model-proofs`."
+        "`maxwell docs guides/proofs`."
     ),
     "MX1746": (
         "The prompt or a generation setting is invalid. The prompt is empty, is not UTF-8, is "
@@ -582,7 +583,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The name is already used by an active process or an account, or the account that you are "
         "closing is still in use. For a process, choose another `--name` or omit the option to "
         "generate one. If the name is ambiguous, use `NAME@GRANT_ID` for a process or `NAME@NODE` "
-        "for an account. `maxwell node rm` reports this error for a node that is still up."
+        "for an account. `maxwell node rm` reports this error for a node that is still up. "
+        "`maxwell exec` and `cp` report it for a job that is paused, has not started or has too "
+        "many commands in progress."
     ),
     "MX2006": (
         "A `maxwell guest` call failed. Either the calling program was not started by Maxwell or "
@@ -625,7 +628,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2022": (
         "A file upload failed and was discarded. The file or directory is too large, a directory's "
         "archive is invalid, the node's upload storage or disk is full, or the file changed during "
-        "the upload. Uploads that no process uses are deleted after an hour."
+        "the upload. Uploads that no process uses are deleted after an hour. `maxwell cp` "
+        "reports this error if a disk is full, an archive is invalid or the copy is interrupted. "
+        "In Python, `exec` and `read_file` raise it for more data than `bytes_max`."
     ),
     "MX2023": (
         "The job requires a local directory, but the node is on another machine, so nothing was "

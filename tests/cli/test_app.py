@@ -122,7 +122,6 @@ def test_every_listed_subcommand_loads(name: str) -> None:
         (("fleet.toml",), "unknown subcommand 'fleet.toml'", "maxwell run fleet.toml"),
         (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(LISTED)),
         (("stop",), "unknown subcommand 'stop'", "`maxwell kill NAME`"),
-        (("exec",), "unknown subcommand 'exec'", "maxwell submit --wait"),
         (("ls",), "unknown subcommand 'ls'", "ls runs"),
         (("run",), "missing argument 'FLEET.toml|MODULE.wasm|", "`maxwell run --help` for usage"),
         (("--nope",), "no such option '--nope'", "`maxwell --help` for usage"),

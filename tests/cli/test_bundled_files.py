@@ -129,6 +129,7 @@ def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
         *sorted(file.name for file in (REPOSITORY / "examples").glob("*.toml")),
         "race/agents.sh",
         "race/sweep.sh",
+        "sandbox.py",
     ]
     assert maxwell("examples", "mine").code == 0
     assert (here / "mine/fleet/agent.py").is_file()

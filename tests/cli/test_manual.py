@@ -46,7 +46,6 @@ LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 EXTENDED = {
     GRANT_PAGE,
     NODE_PAGE,
-    "guides/paid-inference.md",
     "guides/rewards.md",
     "guides/proofs.md",
     "guides/audit.md",

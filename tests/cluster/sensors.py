@@ -19,19 +19,18 @@ from support.program import await_true
 DISCOUNT_PPM = round(1_000_000 * (1 - math.exp(-0.5)))
 """The discount for evacuated jobs (docs/design/heat.md)."""
 NORMAL_C = 65
-RISE_K_PER_S = 2
-"""Fast enough to start an evacuation from 70 °C on, as a fan failure does."""
+REFERENCE_C = 80
+"""Keeps the price low until the evacuation starts, so that no job leaves to save money first."""
 UNRECOVERED_C = 76
 """A node does not recover while it is less than 15 K below the default trip point of 90 °C."""
 HOT_C = 88
-"""Starts an evacuation even if the node has missed the rise."""
+"""Starts an evacuation."""
 
 
 class Sensors:
     """A sensor file for each of the nodes `a`, `b` and `c`.
 
-    The readings have a little noise. A node replaces a constant reading with an estimate from its
-    power, and could then overheat on its own.
+    The readings have a little noise, because a node treats a constant reading as a failure.
 
     Attributes:
         options_of: the arguments for `maxwell up`, by node name.
@@ -46,7 +45,10 @@ class Sensors:
         for name in self._celsius:
             sensor = json.dumps(str(self._write(name, NORMAL_C)))
             file = directory / f"{name}.toml"
-            file.write_text(f'[node]\nbudget = "10 MJ"\n\n[heat]\nsensor = {sensor}\n')
+            file.write_text(
+                f'[node]\nbudget = "10 MJ"\n\n[heat]\nsensor = {sensor}\n'
+                f"reference = {REFERENCE_C}\n"
+            )
             self.options_of[name] = (str(file),)
 
     def __enter__(self) -> Self:
@@ -59,16 +61,14 @@ class Sensors:
 
     def overheat(self, name: str, *, seen_by: Member) -> None:
         """Raises a node's temperature until the cluster knows that it overheats."""
-        start = time.monotonic()
+        self._celsius[name] = HOT_C
 
         def has_overheated() -> bool:
             time.sleep(0.1)
-            celsius = min(HOT_C, NORMAL_C + RISE_K_PER_S * (time.monotonic() - start))
-            is_seen = seen_by.nodes()[name].heat in ("distress", "asleep")
-            self._celsius[name] = max(celsius, UNRECOVERED_C) if is_seen else celsius
-            return is_seen
+            return seen_by.nodes()[name].heat in ("distress", "asleep")
 
         await_true(f"node {name} overheats", has_overheated)
+        self._celsius[name] = UNRECOVERED_C
 
     def _update(self) -> None:
         ticks = count()

@@ -110,7 +110,11 @@ def test_nats_neither_stores_nor_relays_a_secret(tmp_path):
         with placing_on(b, [a, b]):
             assert run(a).exit_code == run(b).exit_code == 0
             assert run(b, count=2).batch.succeeded == 2
+            pinned = b.client.submit(["sleep", "3600"], cwd=work)
             keys["b"].write_text(NEW)
+            with pytest.raises(MaxwellError, match="node b lacks the key"):
+                a.client.process(pinned.name).exec("true", env=ENV)
+            pinned.kill()
             with pytest.raises(MaxwellError, match="node a lacks the key"):
                 run(b)
             assert run(a, name="j", count=3).batch.failed == 3

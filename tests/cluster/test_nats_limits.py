@@ -6,7 +6,7 @@ import asyncio
 import json
 import signal
 from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,6 +17,7 @@ from nats.errors import Error as NatsError
 from starlette.responses import Response
 
 from cluster.nodes import cluster
+from cluster.replicated_cluster import ReplicatedCluster
 from maxwell.cluster.core.actions import WriteJob, WriteNode
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
@@ -201,3 +202,35 @@ def test_single_replica_is_increased_to_three(tmp_path: Path) -> None:
     first, second, third = local_servers(tmp_path, 3)
     with first, second, third:
         asyncio.run(check(first.url))
+
+
+@pytest.mark.slow
+def test_lagging_replica_is_not_a_rollback(tmp_path: Path) -> None:
+    """While a stream has no leader, each replica reports its own revision."""
+    replicated, rollbacks = ReplicatedCluster(tmp_path), []
+
+    async def check() -> None:
+        client = await connect(replicated.url, "a")
+        store = ClusterStore(client, print, print, lambda: rollbacks.append(True))
+        js = client.jetstream(timeout=1)
+
+        async def retry(call):
+            while True:
+                with suppress(TimeoutError, NatsError):
+                    return await call()
+                await asyncio.sleep(0.2)
+
+        await retry(lambda: js.add_stream(jetstream._stream(), num_replicas=3))
+        leader = await asyncio.to_thread(replicated.leader)
+        leader.close()
+        next(server for server in replicated.servers if server is not leader).close()
+        # The leader delivered one more write than the survivor has applied.
+        store.last_revision = (await retry(lambda: js.stream_info(STREAM))).state.last_seq + 1
+        with suppress(NatsError):
+            await store._check_revision()
+        await client.close()
+
+    with closing(replicated):
+        replicated.start()
+        asyncio.run(asyncio.wait_for(check(), HANG_S))
+    assert not rollbacks

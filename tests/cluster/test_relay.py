@@ -11,6 +11,7 @@ from maxwell.cluster.transport import relay
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.http.responses import json_response
+from support.program import HANG_S
 
 
 def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -37,3 +38,43 @@ def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.Monk
 
     with LocalServer(tmp_path / "nats") as server:
         assert asyncio.run(fetch(server.url)) == (200, b'"late"')
+
+
+def test_peer_waits_for_a_stalled_reader_until_it_leaves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(relay, "PING_INTERVAL_S", 0.01)
+    monkeypatch.setattr(relay, "ACK_TIMEOUT_S", 2 * HANG_S)  # Only a ping can end the response.
+
+    async def check(url: str) -> None:
+        ended = asyncio.Event()
+
+        async def app(scope, receive, send) -> None:
+            try:
+                await send({"type": "http.response.start", "status": 200, "headers": []})
+                await send({"type": "http.response.body", "body": b"head", "more_body": True})
+                while True:
+                    body = await bodies.get()
+                    await send({"type": "http.response.body", "body": body, "more_body": True})
+            finally:
+                ended.set()
+
+        bodies = asyncio.Queue()
+        client = await connect(url, "one")
+        try:
+            pings = await client.subscribe("_INBOX.one.*.ping")
+            await relay.Relay(client).serve("one", app)
+            _, chunks = await relay.Relay(client).stream("one", "/", may_stall=True)
+            assert await anext(chunks) == b"head"
+            bodies.put_nowait(b"unread")
+            for _ in range(3):
+                await pings.next_msg(timeout=HANG_S)
+            assert not ended.is_set()
+            await pings.unsubscribe()
+            await chunks.aclose()
+            await asyncio.wait_for(ended.wait(), HANG_S)
+        finally:
+            await client.close()
+
+    with LocalServer(tmp_path / "nats") as server:
+        asyncio.run(check(server.url))

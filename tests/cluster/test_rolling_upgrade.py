@@ -17,7 +17,7 @@ from cluster.nodes import Member, set_draining
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.errors import GrantError
+from maxwell.errors import GrantError, MaxwellError
 from maxwell.version import __version__
 from support.guests import REPOSITORY
 from support.program import await_true, maxwell
@@ -186,3 +186,19 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
     for node in (b, c):
         audit = maxwell("audit", str(node.state), cwd=tmp_path)
         assert audit.code == 0, audit.err
+
+
+def test_older_node_is_named_when_it_cannot_enter_or_pause_a_job(tmp_path):
+    with ExitStack() as stack:
+        deployment = Deployment(tmp_path, stack)
+        deployment.nodes["b"].stop()
+        deployment.start("b", is_old=False)
+        deployment.await_versions({"b": __version__})
+        direct = deployment.nodes["a"].client.submit(["sleep", "3600"], cwd=tmp_path, funds="1kJ")
+        job = deployment.nodes["b"].client.process(direct.name)
+        for action in (job.pause, lambda: job.exec("true"), lambda: job.write_file("f", "text")):
+            with pytest.raises(MaxwellError, match="node a runs an older version"):
+                action()
+        with pytest.raises(MaxwellError) as raised:
+            direct.exec("true")
+        assert "older version" in raised.value.hint

@@ -8,9 +8,11 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from cluster.fake_member import FakeMember
+from heat.controller_cluster import make_controller
 from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
+from maxwell.heat.settings_scaling import UNIT_MW
 
 
 def test_low_power_job_migrates_off_sleeping_node() -> None:
@@ -34,3 +36,20 @@ def test_low_power_job_migrates_off_sleeping_node() -> None:
         "frozen": "",
         "once": "",
     }
+
+
+def test_gpu_power_does_not_count_as_cpu_heat() -> None:
+    home, controller = cast("Any", FakeMember()), make_controller()
+    home.local_jobs = SimpleNamespace(is_frozen=lambda _: False)
+    core = home.reconciler
+    core.has_lease = lambda _: True
+    row = JobRow(name="job", id="ab" * 16, home="a", work="{}", state="running", gpus=1)
+    core.on_job_update("job", replace(row, node="a", fence=1), 10, 0)
+    core.adopt("job", row.id, 1)
+    core.on_started("job", 1, 1)
+    migration: Any = ThermalMigration(
+        home, ClusterConfig(url="", idle_mw=2_000), cast("Any", None), key=bytes(32)
+    )
+    migration._controller, migration._power_mw = controller, 7_000
+    migration._update_controller({"job": 305_000})
+    assert controller.core.load_w() * UNIT_MW == 5_000

@@ -195,7 +195,7 @@ def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None
     sensor, hot, cool = tmp_path / "temp1_input", tmp_path / "hot.toml", tmp_path / "cool.toml"
     sensor.write_text("45000\n")
     node = '[node]\ncells = 1\nbudget = "100 kJ"\n[heat]\n'
-    hot.write_text(f'{node}sensor = "{sensor}"\n')
+    hot.write_text(f'{node}sensor = "{sensor}"\nreference = 80\n')
     cool.write_text(f'{node}sensor = "simulated"\npeak = 55\n')
     options = {"options": (str(cool),), "options_of": {"a": (str(hot),)}}
     with cluster(tmp_path, "a", "b", "c", **options) as members:
@@ -339,4 +339,34 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
         if victim == "target" and not had_copy:
             assert (counter.runs, counter.via(a).info().outcome) == (1, "finished")
             assert "Could not move to node b, so it continued on node a" in why
+        check_accounting(members, tmp_path, {"a": [NAME]})
+
+
+@pytest.mark.slow
+def test_paused_vm_stays_paused_through_a_drain_and_a_crash(tmp_path: Path) -> None:
+    with cluster(tmp_path, "a", "b") as members:
+        a, b = members
+        counter = Counter(members, tmp_path)
+        job = counter.via(a)
+
+        def is_on_disk_at_b(*, after_pid: int = 0) -> bool:
+            with suppress(MaxwellError):
+                now = job.info()
+                assert now.outcome is None or now.cause in {"migrated", "node_lost"}, job.why()
+                return (now.node, now.vm_state) == ("b", "suspended") and now.pid > after_pid
+            return False
+
+        assert counter.via(b).pause().vm_state == "suspended"
+        set_drained(a)
+        await_true("the VM has moved", is_on_disk_at_b)
+        counter.await_explanation("Arrived paused on node b", a)
+        pid = job.info().pid
+        b.kill()
+        b.start()
+        b.await_joined()
+        await_true("the VM is back", lambda: is_on_disk_at_b(after_pid=pid))
+        assert (job.info().paused_by_user, counter.steps_on(b)) == (True, [])
+        assert job.resume().vm_state == "running"
+        counter.await_progress(b)
+        assert (counter.finish().restarts, counter.runs) == (0, 1)
         check_accounting(members, tmp_path, {"a": [NAME]})

@@ -70,7 +70,7 @@ def test_manual_lists_every_key():
 def test_grant_holders_cannot_refer_to_the_host():
     assert keys_with(lambda option: not option.is_grantable) >= {
         "dirs", "folder", "env_file", "env_only", "umask", "tty", "model_servers", "models",
-        "requests", "rewards",
+        "requests", "rewards", "gpus",
     }  # fmt: skip
 
 
@@ -94,6 +94,7 @@ def test_released_row_schemas_gain_no_keys():
         {"confine": True, "dirs": ["/usr:/mounted:ro"], "allow_hosts": ["example.org"]},
         {"image": "other", "emulate": True, "allow_hosts": ["example.org"]},
         {"vm": True, "disk_max": "1 GiB", "user": "app:100", "exclude": ["*.log", "!a.log"]},
+        {"confine": True, "publish": [8000, "0:80"]},
         {"model_servers": ["localhost:8080"]},
     ],
     ids=json.dumps,

@@ -19,7 +19,7 @@ from maxwell.util.fdio import wait_readable
 
 CLIENT_COMMANDS = (
     "submit", "wait", "audit", "why", "kill", "account", "ps", "logs", "fund", "node", "report",
-    "calls",
+    "calls", "exec", "cp",
 )  # fmt: skip
 _MESSAGE_BYTES_MAX = 1 << 17
 

@@ -31,6 +31,7 @@ OPTIONS = (
     "vm",
     "dirs",
     "allow_hosts",
+    "publish",
     "rewards",
 )
 REPEATED_FLAGS = {
@@ -38,6 +39,7 @@ REPEATED_FLAGS = {
     "models": "--model",
     "dirs": "--dir",
     "allow_hosts": "--allow-host",
+    "publish": "--publish",
     "rewards": "--reward",
 }
 
@@ -76,6 +78,7 @@ class Job:
     vm: bool = False
     dirs: tuple[str, ...] = ()
     allow_hosts: tuple[str, ...] = ()
+    publish: tuple[str, ...] = ()
     rewards: tuple[str, ...] = ()
 
     journal_server: str = ""

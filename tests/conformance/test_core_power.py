@@ -21,13 +21,18 @@ from maxwell.units import format_power
 from support.guests import REPOSITORY
 
 SPIN = (sys.executable, "-IS", "-c", "import time\nwhile time.process_time() < 3: pass")
+NAP = ("sleep", "0.2")
 MEASURED_W, CALIBRATED_W = 20, 5
 
 
 @pytest.fixture
-def rapl(tmp_path, monkeypatch):
+def machine(tmp_path):
+    return FakeMachine(tmp_path)
+
+
+@pytest.fixture
+def rapl(machine, tmp_path, monkeypatch):
     """Returns the environment of a machine that draws more than its cached calibration says."""
-    machine = FakeMachine(tmp_path)
     machine.zone("intel-rapl:0", "package-0", 0, range_uj=2**60)
     fitted = EnergyModel.modelled(CALIBRATED_W * 1_000, 10_000)
     calibration = Calibration(
@@ -80,6 +85,50 @@ def test_submitted_job_is_billed_from_rapl(mode_name, rapl, tmp_path, tmp_path_f
         output_of("submit", *flags, *carry, "--wait", "--", *SPIN, cwd=work)
         verify_measured(nodes.home.request("why", "job"))
     output_of("audit", nodes.worker.state)
+
+
+@pytest.fixture
+def faulty_rapl(rapl, machine):
+    """Adds an unreadable and a frozen socket, and leaves the core power to the estimate."""
+    machine.zone("intel-rapl:a", "package-10", 0)
+    machine.set("intel-rapl:a", "")
+    machine.zone("intel-rapl:b", "package-11", 0)
+    return rapl | {"MAXWELL_CORE_POWER": ""}
+
+
+def verify_faults_are_named(output):
+    text = " ".join(output.split())
+    assert "package-10 is unreadable" in text
+    assert "package-11 is not advancing" in text
+    assert "silicon" not in text
+
+
+@pytest.mark.slow
+@only("command", "fleet")
+def test_run_names_faulty_sockets(mode_name, faulty_rapl, tmp_path):
+    process = toml_table("[[process]]", {"name": "job", "command": NAP, "funds": "1 kJ"})
+    (tmp_path / "fleet.toml").write_text(process)
+    target = ("--", *NAP) if mode_name == "command" else ("fleet.toml", "--cells", "1")
+    done = cli("run", "--out", "out", *target, cwd=tmp_path, environ=faulty_rapl)
+    verify_faults_are_named(done.out.decode() + done.err)
+    verify_faults_are_named((tmp_path / "out" / "report.json").read_text())
+    output_of("audit", tmp_path / "out")
+
+
+@pytest.mark.slow
+def test_node_and_doctor_name_faulty_sockets(faulty_rapl, tmp_path):
+    node = {"core_power": None}
+    daemon = Daemon(tmp_path / "node", *AMPLE_SUPPLY, node=node, environ=faulty_rapl)
+    daemon.start()
+    try:
+        daemon.await_ready()
+        bill = cli("submit", "--node", daemon.state, "--wait", "--", *NAP).err
+    finally:
+        daemon.stop()
+    assert "modelled, within a factor of" in bill
+    verify_faults_are_named(daemon.log.read_text())
+    output_of("audit", daemon.state)
+    verify_faults_are_named(cli("doctor", environ=faulty_rapl).out.decode())
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
-"""A command pays for the CPU time that a named local model server uses during its calls."""
+"""A command pays for the energy that a named local model server uses during its calls."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -9,7 +10,10 @@ from conformance.deployment import cli
 from conformance.job import Job, millionths
 from conformance.steps import PAUSE, chat, parallel
 from support.model_server import MODEL, model_server
+from support.nvml import nvml
 from support.program import await_true
+
+__all__ = ["nvml"]
 
 TICKS_NS = 40_000_000
 """The resolution of the kernel's figure."""
@@ -25,9 +29,9 @@ def compute(cpu_s, **fields):
     return chat(str(cpu_s), model=MODEL, **fields)
 
 
-def job_for(server, *steps, **options):
+def job_for(server, *steps, environ=None, **options):
     options.setdefault("model_servers", (f"localhost:{server.port}",))
-    return Job(list(steps), services=(), environ=server.environ, **options)
+    return Job(list(steps), services=(), environ=server.environ | (environ or {}), **options)
 
 
 def assert_bills_cover(server, *results):
@@ -52,6 +56,33 @@ def test_calls_are_billed_for_server_cpu_time(mode, server):
     assert (result.billed("calls"), result.billed("input_tokens")) == (2, 40)
     assert result.billed("cost_microusd") == 0
     assert "any GPU energy of the model server" in " ".join(mode.why(result.run).split())
+    mode.audit(result.run)
+
+
+@pytest.mark.parametrize(
+    "mode_name",
+    ["command", *(pytest.param(m, marks=pytest.mark.slow) for m in ("fleet", "node", "cluster"))],
+)
+def test_calls_pay_once_for_server_gpu_energy_up_to_the_limit(private_mode, server, nvml, tmp_path):
+    mode, card = private_mode(environ=nvml.environment), nvml.cards[1]
+    card.set(pids=[server.process.pid])
+    use, pipe = card.add_energy_command, tmp_path / "pipe"
+    os.mkfifo(pipe)  # Both calls are in flight while it is open.
+    overlapping = parallel(
+        [compute(f"!{use(millijoules=10**7)} > {pipe}")], [compute(f"!cat {pipe}", stream=True)]
+    )
+    endless = compute(f"!{use(millijoules=10**8)}; while kill -0 $PPID 2>&-; do sleep 0.2; done")
+    result = mode.run(
+        job_for(server, overlapping, endless, energy_max="50kJ", environ=nvml.environment)
+    )
+    # The job may be stopped before it records the refusal.
+    assert result.statuses in ([200, 200], [200, 200, 402]), result.summary
+    assert (result.record["outcome"], result.billed("truncated")) == ("bankrupt", 1)
+    assert millionths("110000J") <= result.billed("energy_uj") < millionths("111000J")
+    why = " ".join(mode.why(result.run).split())
+    assert "plus GPU energy above idle" in why
+    assert "any GPU energy of the model server" not in why
+    assert "GPU not counted" not in why + result.summary
     mode.audit(result.run)
 
 

@@ -138,7 +138,9 @@ COMMON = {
     "--on-loop": Option("stop", "command", None),
     "--fallback-price": Option("15USD,75USD", "command", None),
     "--cores": Option("1", "command", None),
+    "--gpus": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),
+    "--publish": Option("0:8000", "", None),
     "--model-server": Option("localhost:8080", "command", None),
     "--vm": Option(None, "command", None),
     "--image": Option("default", "command", None),
@@ -160,6 +162,8 @@ OPTIONS = {
         "--deterministic": Option(None, "module fleet", report_has("deterministic", "True")),
         "--heat": Option("simulated", "module fleet", reports_simulated_heat),
         "--prometheus": Option("metrics", "fleet", lambda p: (p.directory / "metrics").exists()),
+        "--interactive": Option(None, "command", None),
+        "--tty": Option(None, "", None),
         "--erasure-tax": Option(None, ALL, None),
         "--wasm": Option(None, "", None),
         "--model": Option("missing", "command", is_looked_up),
@@ -208,6 +212,7 @@ NODE_VALUES = {
     "tenant_memory_max": "1 GiB",
     "tenant_disk_max": "20 GiB",
     "tenant_hosts": [],
+    "tenant_ports_max": 2,
     "scheduler": "kernel",
 }
 

@@ -150,6 +150,7 @@ def test_host_resources_and_excessive_limits_are_rejected(operator, tmp_path, su
         ({"stdin": f"samples:../../../../../../../..{secret}"}, {}, "MX1009", "stdin"),
         ({"env_only": False}, {}, "MX1009", "env_only"),
         ({"model_servers": [operator.allowed_host]}, {}, "MX1009", "model_servers"),
+        ({"gpus": 1, "vm": False}, {}, "MX1009", "gpus"),
         ({"rewards": ["any"]}, {}, "MX1009", "rewards"),
         ({}, {"masked_files": [str(secret)]}, "MX1009", "masked_files"),
         ({}, {"carry": True}, "MX1009", "carry"),

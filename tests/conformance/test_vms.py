@@ -19,6 +19,7 @@ from conformance.test_cores import CPUS, needs_two_cores
 from conformance.test_pause import await_paused
 from maxwell.vm.images.store import find_image
 from support.program import await_true, children_of
+from support.vm_directory import copy_images
 
 MONITOR = r"QEMU \S+ with emulation, which is slow and isolates less than KVM"
 REWARD = toml_table("[[sponsor]]", {"name": "s", "escrow": "1 J"}) + toml_table(
@@ -86,8 +87,7 @@ def test_script_runs_on_the_python_of_the_image(mode, mode_name):
 @pytest.mark.parametrize("subcommand", ["run", "submit"])
 def test_first_use_shows_progress_after_the_monitor(subcommand, vm_environment, tmp_path):
     environ = {"MAXWELL_VM_DIR": str(tmp_path / "vm")}
-    ignored = shutil.ignore_patterns("templates", "staging")
-    shutil.copytree(vm_environment, tmp_path / "vm", symlinks=True, ignore=ignored)
+    copy_images(vm_environment, tmp_path / "vm")
     (tmp_path / "work").mkdir()
     with ExitStack() as stack:
         flags = ("--vm", "--budget=100J")

@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "8ca50ae282fd859c",
+    2: "f8493ed3bac6fd4e",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -14,7 +14,7 @@ from daemon.fake_engine import ApiFixture, Client
 from maxwell.api import models as api
 from maxwell.api.call_log import encode_step
 from maxwell.api.log_files import STDOUT
-from maxwell.daemon.http.routes import ROUTES
+from maxwell.daemon.http.routes import ROUTES, RUNNING_JOB_ROUTES
 from maxwell.daemon.rpc.messages import Sampled
 from maxwell.records.call_list import ModelCall
 
@@ -64,7 +64,8 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     # `wait` blocks until the process exits, so it must follow `kill`.
     last = ("kill", "wait")
     requires_vm = ("vm", "directory", "delete_directory")  # See conformance/test_tenant_vms.py.
-    for name in [*(operations.keys() - {*last, *requires_vm, "events"}), *last]:
+    requires_job = [r.name for r in RUNNING_JOB_ROUTES]  # See conformance/test_running_jobs.py.
+    for name in [*(operations.keys() - {*last, *requires_vm, *requires_job, "events"}), *last]:
         method, path, operation = operations[name]
         url = path.replace("{name}", "default" if name.endswith("_account") else "a")
         url = url.replace("{digest}", UPLOADED)

@@ -171,7 +171,8 @@ def test_unusable_checkpoint_falls_back_to_the_restart_policy(state: Path) -> No
             job = node.client.submit(TICK, name=policy, restart=policy, vm=True, funds="200 J")
             await_progress(job)
     corrupt, incompatible = checkpoints(state)
-    with max(corrupt.iterdir(), key=lambda path: path.stat().st_size).open("r+b") as file:
+    files = json.loads((corrupt / "manifest.json").read_text())["files"]  # Drives have no digest.
+    with (corrupt / max(files, key=lambda name: files[name]["size_bytes"])).open("r+b") as file:
         file.seek(4_096)
         file.write(b"damage")
     manifest = json.loads((incompatible / "manifest.json").read_text())

@@ -56,6 +56,7 @@ def test_stuck_counter_falls_back_to_the_calibration(tmp_path):
     host = Host(tmp_path)
     host.step(25, 1)
     assert host.step(0, 1) == (6_000, False)
+    assert host.step(50, 1) == (6_000, False)  # The counter may be catching up.
     assert host.step(25, 1) == (15_000, True)
 
 

@@ -24,13 +24,13 @@ def host_with(root, vendor, family, model, *, siblings=4, flags="fpu hypervisor"
 @pytest.mark.parametrize(
     ("cpu", "topology", "power_mw", "interval_ppm"),
     [
-        ((AMD, 26, 2), {}, 1_200, 1_000_000),
-        ((AMD, 25, 1), {"siblings": 8, "flags": "fpu"}, 1_500, 1_000_000),
-        ((AMD, 25, 17), {"flags": "fpu"}, 3_200, 400_000),
-        ((INTEL, 6, 143), {"siblings": 8}, 3_300, 1_000_000),
-        ((INTEL, 6, 175), {}, 1_700, 400_000),
-        ((AMD, 25, 33), {}, 2_800, 1_000_000),  # A desktop model of a server family.
-        ((INTEL, 26, 2), {}, 2_800, 1_000_000),
+        ((AMD, 26, 2), {}, 1_200, 16_000_000),
+        ((AMD, 25, 1), {"siblings": 8, "flags": "fpu"}, 1_500, 13_000_000),
+        ((AMD, 25, 17), {"flags": "fpu"}, 3_200, 6_000_000),
+        ((INTEL, 6, 143), {"siblings": 8}, 3_300, 6_000_000),
+        ((INTEL, 6, 175), {}, 1_700, 11_000_000),
+        ((AMD, 25, 33), {}, 2_800, 7_000_000),  # A desktop model of a server family.
+        ((INTEL, 26, 2), {}, 2_800, 7_000_000),
     ],
 )
 def test_lookup_by_cpuid(tmp_path, cpu, topology, power_mw, interval_ppm):
@@ -56,6 +56,19 @@ def test_invalid_variable_is_named(text, monkeypatch):
     monkeypatch.setenv("MAXWELL_CORE_POWER", text)
     with pytest.raises(ConfigError, match="MAXWELL_CORE_POWER"):
         EnergyModel.modelled()
+
+
+@pytest.mark.parametrize(("power_mw", "interval_ppm"), [(1_200, 1_000_000), (3_200, 400_000)])
+def test_released_file_keeps_its_power_and_covers_light_load(tmp_path, power_mw, interval_ppm):
+    path = tmp_path / "core-power.json"
+    assert load_core_power(path, is_new_node=False).power_mw == 5_000
+    text = f'{{"power_mw":{power_mw},"interval_ppm":{interval_ppm},"origin":"typical"}}'
+    path.write_text(text)
+    power = load_core_power(path, is_new_node=False)
+    assert (power.power_mw, path.read_text()) == (power_mw, text)
+    assert power.range_mw[0] <= power_mw // 2
+    assert power.range_mw[1] >= 20_000
+    assert "6 to 20 W" in power.description
 
 
 def test_node_keeps_its_power_when_the_estimate_changes(tmp_path, monkeypatch):

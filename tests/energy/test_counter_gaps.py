@@ -126,7 +126,7 @@ def test_idle_node_polls_counters_before_wraparound(tmp_path: Path) -> None:
     sampler = StatsSampler(
         SimpleNamespace(clock=clock),
         process_table,
-        node.meter,
+        SimpleNamespace(read=node.meter.read, gpu_uj=0),
         reserve_ppm=1,
         duration_ns=None,
         heat=None,

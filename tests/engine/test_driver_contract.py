@@ -43,6 +43,15 @@ def await_running(node, entry):
     node.run_until(lambda: entry.energy_uj and (entry.vm is None or entry.vm.state))
 
 
+def request(node, entry, *actions):
+    """Sends requests to pause or resume all at once, and returns their errors."""
+    results = []
+    for action in actions:
+        node.engine.pauses.request(entry, action, results.append)
+    node.run_until(lambda: len(results) == len(actions))
+    return results
+
+
 def test_driver_is_selected_for_its_workloads(node):
     node.driver.probe()
     assert node.engine.driver_of(node.spec("hello")) is node.driver
@@ -132,6 +141,12 @@ def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
     node.run_until(lambda: results)
     assert results == [None]
     node.driver.release(entry)
+    assert request(node, entry, "pause") == [None]
+    assert entry.vm.state == "suspended"
+    with monkeypatch.context() as patch:
+        patch.setattr(node.driver, "_has_snapshot_capacity", lambda: pytest.fail("scans all VMs"))
+        node.engine.end_epoch()
+    assert request(node, entry, "resume") == [None]
     node.run_until(lambda: entry.vm.state == "running" and entry.vm.checkpoint is None)
     length = len(node.stdout[entry.name])
     node.run_until(lambda: len(node.stdout[entry.name]) > length)
@@ -139,6 +154,24 @@ def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
     node.wait(entry)
     lines = node.stdout[entry.name].split(b"\n")[:-1]
     assert lines == [b"%d" % number for number in range(1, len(lines) + 1)]
+
+
+@pytest.mark.parametrize(
+    "node", ["process", "wasm", pytest.param("vm", marks=pytest.mark.slow)], indirect=True
+)
+def test_paused_workload_pays_only_rent_until_it_is_resumed_or_stopped(node):
+    entry = node.start("spin")  # It is still starting.
+    assert request(node, entry, "pause", "pause", "resume", "resume", "pause") == [None] * 5
+    before = entry.slot
+    node.run_until(lambda: entry.slot.rent > before.rent)
+    assert (entry.is_paused, entry.slot.slices) == (True, before.slices)
+    assert request(node, entry, "resume") == [None]
+    assert not entry.is_paused
+    node.run_until(lambda: entry.slot.slices > before.slices)
+    assert request(node, entry, "pause") == [None]
+    node.driver.stop(entry, KILLED)
+    assert node.wait(entry).outcome == "killed"
+    assert [error.code for error in request(node, entry, "pause", "resume")] == ["MX2002"] * 2
 
 
 def test_cell_crash_loses_the_workload_and_the_driver_continues(node):

@@ -78,6 +78,15 @@ def test_settlement_visits_only_jobs_that_changed(node: Node) -> None:
     node.run_until(lambda: busy.energy_uj and node.visits.pids == {busy.pid})
 
 
+def test_paused_job_with_top_ups_is_idle_until_it_is_resumed(node: Node) -> None:
+    entry, errors = node.start("spin", top_up=True), []
+    node.engine.pauses.request(entry, "pause", errors.append)
+    node.run_until(lambda: errors and node.is_idle(entry))
+    before_uj = entry.energy_uj
+    node.engine.pauses.request(entry, "resume", errors.append)
+    node.run_until(lambda: errors == [None, None] and entry.energy_uj > before_uj)
+
+
 def test_sweep_takes_turns(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_jobs, "SWEEP_JOBS", 2)
 

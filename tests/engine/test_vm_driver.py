@@ -20,6 +20,7 @@ from maxwell.vm.kept_disks import kept_disks
 from support.exit_causes import KILLED
 from support.fleets import run
 from support.program import HANG_S
+from support.vm_directory import copy_images
 
 pytestmark = [pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
 
@@ -237,9 +238,7 @@ def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
 @pytest.mark.slow
 def test_vm_starts_after_its_template_is_removed(node, tmp_path, vm_environment, monkeypatch):
     store, folder = tmp_path / "store", tmp_path / "work"
-    shutil.copytree(
-        vm_environment, store, symlinks=True, ignore=shutil.ignore_patterns("templates", "check*")
-    )
+    copy_images(vm_environment, store)
     folder.mkdir()
     monkeypatch.setenv("MAXWELL_VM_DIR", str(store))
     spec = node.spec("hello", folder=folder, bid_ppm=None)

@@ -1,5 +1,6 @@
 """Metering of local model servers, against a server that uses real CPU time."""
 
+import asyncio
 import fcntl
 import os
 import socket
@@ -7,6 +8,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 
 import httpx2
 import openai
@@ -16,17 +18,23 @@ from maxwell.config.model_servers import parse_model_servers
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
-from maxwell.gateway.model_servers import cpu_share, processes
-from maxwell.gateway.model_servers.cpu_share import CpuShare
+from maxwell.gateway.model_servers import call_share, processes
+from maxwell.gateway.model_servers.call_share import CallShare
 from maxwell.gateway.model_servers.processes import find_server
 from maxwell.gateway.model_servers.selection import with_model_servers
+from maxwell.gateway.model_servers.server_gpus import ServerGpus
+from maxwell.gpu.monitor import GpuMonitor
+from maxwell.gpu.readings import POLL_NS, Reading
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import is_local_server, total
 from maxwell.util.loopback_address import parse_loopback_address
 from support.model_server import MODEL, model_server
+from support.nvml import nvml
 from support.program import await_true
 
 from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
+
+__all__ = ["nvml"]
 
 CORE_POWER_MW = 2_000
 JOULE = 1_000_000
@@ -37,7 +45,7 @@ UNUSED_UID = 61_234
 def share_directory(tmp_path, monkeypatch):
     directory = tmp_path / "shm"
     directory.mkdir()
-    monkeypatch.setattr(cpu_share, "DIRECTORY", directory)
+    monkeypatch.setattr(call_share, "DIRECTORY", directory)
     return directory
 
 
@@ -115,7 +123,7 @@ def test_cpu_time_between_calls_is_not_billed(server):
 
 def test_stream_is_cut_off_with_an_error_event(server):
     with metering(server, Purse(JOULE // 2)) as run:
-        with pytest.raises(openai.APIError, match="needs more server CPU time"):
+        with pytest.raises(openai.APIError, match="needs more server time"):
             list(ask(run, 30, stream=True))
         with pytest.raises(openai.APIStatusError) as refused:
             ask(run, 30)
@@ -230,9 +238,83 @@ def test_server_killed_during_a_stream_bills_the_time_so_far(server):
     assert 0 < bill.energy_uj < 15_000 * CORE_POWER_MW
 
 
+def test_gpu_energy_is_billed_labelled_and_limited(server, nvml):
+    unrelated, card = nvml.cards
+    card.set(pids=[server.process.pid, 1])
+    with metering(server, Purse(100 * KILOJOULE)) as run:
+        ask(
+            run, "!" + "; ".join(c.add_energy_command(millijoules=10**6) for c in (unrelated, card))
+        )
+        card.set(pids=[server.process.pid])
+        with ask(run, 300, "endless", stream=True) as stream:
+            card.set(lost=True)
+            with pytest.raises(openai.APIError, match=f"{card.uuid} is lost"):
+                list(stream)
+        card.set(lost=False)
+
+        def succeeds():
+            with suppress(openai.InternalServerError):
+                return ask(run, 0)
+
+        await_true("the card is back", succeeds)
+        with ask(run, 300, "endless", stream=True) as stream:
+            card.add_energy(millijoules=2 * 10**8)
+            with pytest.raises(openai.APIError, match="needs more"):
+                list(stream)
+    short, endless = run.close()
+    assert KILOJOULE <= short.energy_uj < 1.1 * KILOJOULE
+    assert "plus GPU energy above idle, card shared with other processes" in short.energy_source
+    assert "gap in GPU readings: lost" in endless.energy_source
+    assert endless.truncated == 1
+
+
+def test_gateways_divide_gpu_energy_and_take_over_from_a_crashed_one(server, nvml, monkeypatch):
+    def use(millijoules, *shares):
+        card.add_energy(millijoules=millijoules)
+        for gpus in gateways:
+            asyncio.run(gpus.wait_for_final_reading())
+        for share in shares:
+            share.poll()
+        return [share.gpu_uj for share in shares]
+
+    monkeypatch.setattr(call_share, "_GPU_TAKEOVER_NS", 10**12)
+    card, found = nvml.cards[0], locate(server)
+    card.set(pids=[server.process.pid])
+    with GpuMonitor() as monitor:
+        monitor.watch(card.uuid)
+        assert monitor.wait_for(lambda: monitor.reading(card.uuid).idle_mw is not None, 120)
+        gateways = [ServerGpus(monitor, [card.uuid], found) for _ in range(2)]
+        use(1_000)
+        first, second = (CallShare(found, gpus) for gpus in gateways)
+        assert use(10, first, second) == [5_000, 5_000]
+        os.close(first._descriptor)
+        # A sample that began before the last poll belongs to the crashed gateway's period.
+        asyncio.run(gateways[1].wait_for_final_reading())
+        assert use(3, second) == [8_000]
+        second.close()
+
+
+def test_takeover_bills_only_the_end_of_an_unpolled_period(server):
+    readings = {"a": Reading(uuid="a", pids=(server.process.pid,))}
+    gpus = ServerGpus(SimpleNamespace(inventory=None, reading=readings.get), ["a"], locate(server))
+    assert gpus.total_uj() == 0
+    # The server has also left the card by the next reading.
+    readings["a"] = Reading(uuid="a", at_ns=600 * POLL_NS, above_idle_uj=600)
+    assert (gpus.total_uj(), gpus.used_since_uj(598 * POLL_NS)) == (600, 3)
+
+
+def test_cards_that_may_hide_the_server_are_labelled(server, nvml):
+    nvml.cards[0].set(mig=True)
+    nvml.cards[1].set(mps_pids=[1])
+    with metering(server) as run:
+        ask(run, 0)
+    (bill,) = run.close()
+    assert bill.energy_source.endswith("MIG card not counted, MPS card not counted")
+
+
 def test_crashed_caller_takes_no_share(server):
     found = locate(server)
-    crashed, survivor = CpuShare(found), CpuShare(found)
+    crashed, survivor = CallShare(found), CallShare(found)
     os.close(crashed._descriptor)
     body = {"model": MODEL, "messages": [{"content": "0.2"}]}
     httpx2.post(f"http://{server.address}/", json=body, timeout=None, trust_env=False)
@@ -240,8 +322,8 @@ def test_crashed_caller_takes_no_share(server):
 
 
 def test_suspended_lock_holder_fails_the_call(server, monkeypatch):
-    monkeypatch.setattr(cpu_share, "_LOCK_TIMEOUT_S", 0.05)
-    with cpu_share.share_path(locate(server)).open("w") as file, metering(server) as run:
+    monkeypatch.setattr(call_share, "_LOCK_TIMEOUT_S", 0.05)
+    with call_share.share_path(locate(server)).open("w") as file, metering(server) as run:
         fcntl.flock(file, fcntl.LOCK_EX)
         with pytest.raises(openai.InternalServerError, match="timed out"):
             ask(run, 0)

@@ -25,6 +25,20 @@ FUNDS = "60 J"
 
 
 @pytest.mark.slow
+def test_log_only_node_keeps_its_jobs_and_alarms_no_peer(tmp_path: Path) -> None:
+    (tmp_path / "temperature").write_text("95000")
+    file = tmp_path / "node.toml"
+    file.write_text(NODE.replace('"simulated"\npeak = 75', '"temperature"\nlog_only = true'))
+    with cluster(tmp_path, "a", "b", options=(str(file),)) as (a, b):
+        await_true("a reports its temperature", lambda: b.nodes()["a"].temperature_c == 95)
+        job = a.client.submit("samples:spin.wasm", funds=FUNDS, restart="lost", urgency=URGENT)
+        await_true("the job runs", lambda: job.info().energy_uj > 10_000_000)
+        heat = a.client.info().heat
+        assert (heat.alarm, heat.reserve_ppm, heat.cap_ppm) == ("hot", 1_000_000, 1_000_000)
+        assert {node.heat for node in b.nodes().values()} == {""}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [12, 300])
 def test_hot_node_migrates_all_but_pinned_jobs(tmp_path: Path, jobs: int) -> None:
     # One of three JetStream-connected nodes loses its simulated fan. Each restartable job must end

@@ -16,8 +16,9 @@ from hypothesis import strategies as st
 
 from maxwell.cli import main
 from maxwell.config import HeatConfig
-from maxwell.engine.subsystems.thermal import BLIND_CAP_PPM, PPM, NodeHeat, sensor_reader
+from maxwell.engine.subsystems.thermal import BLIND_CAP_PPM, PPM, NodeHeat
 from maxwell.errors import ConfigError, EnergyError
+from maxwell.heat.host_sensors import sensor_reader
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import PowerMint
 from maxwell.records.status_snapshot import NodeView
@@ -174,7 +175,7 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
     # price, pause the low bidder and reduce minting, and all must then recover. Each phase is
     # checked near its end.
     directory = tree(tmp_path / "class", 50.0)
-    phases = [(3.0, 50.0), (6.0, 88.5), (8.5, None), (40.0, 50.0)]
+    phases = [(3.0, 50.0), (9.0, 88.5), (11.5, None), (40.0, 50.0)]
 
     def follow(view: NodeView) -> None:
         at_s = view.elapsed_ns / 1e9
@@ -190,13 +191,13 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
             process("poor", "samples:spin.wasm", account="b", funds="200 J", bid_ppm=1_050_000),
         ],
         accounts=[{"name": "a", "income_share": 1.0}, {"name": "b"}],
-        heat={"sensor": str(directory)},
+        heat={"sensor": str(directory), "trip": 90},
         on_view=follow,
         out=tmp_path / "run",
         deterministic=False,
         cells=2,
         power="20 W",
-        duration="32 s",
+        duration="35 s",
     )
     samples = result.events("sample")
 
@@ -213,16 +214,16 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
         (e.t_ns / 1e9, e.integer("reserve_ppm"), e.integer("cap_ppm"))
         for e in result.events("heat")
     ]
-    hot = [h for h in heats if 4 <= h[0] < 6]
+    hot = [h for h in heats if 7 <= h[0] < 9]
     assert max(reserve for _, reserve, _ in hot) > 2_000_000
     assert min(cap for _, _, cap in hot) < 500_000
     assert energy("poor", 1, 3) > 0
-    assert energy("poor", 4.5, 6) < energy("poor", 1, 3) / 10
-    assert energy("rich", 4.5, 6) > energy("rich", 1, 3) / 2
+    assert energy("poor", 7.5, 9) < energy("poor", 1, 3) / 10
+    assert energy("rich", 7.5, 9) > energy("rich", 1, 3) / 2
     assert any("fail-safe" in text for text in result.report.warnings)
     assert any("usable again" in text for text in result.report.warnings)
     assert heats[-1][1] == 1_000_000
-    assert energy("poor", 30, 32) > energy("poor", 1, 3) / 10
+    assert energy("poor", 33, 35) > energy("poor", 1, 3) / 10
 
 
 def test_deterministic_run_rejects_real_sensor(tmp_path: Path) -> None:

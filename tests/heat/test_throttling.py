@@ -19,7 +19,7 @@ def run_at(celsius, tmp_path, **process):
     views = []
     result = run(
         [{"name": "job", "funds": "500 J", **process}],
-        heat={"sensor": str(sensor)},
+        heat={"sensor": str(sensor), "trip": 90},
         on_view=views.append,
         until=lambda view: len(views) >= 30 and view.processes[0].energy_uj > 0,
         deterministic=False,

@@ -46,7 +46,7 @@ def build_conformance_disk(disk: Path) -> None:
     """Writes an ext4 image with the tests and their packages, but without Maxwell."""
     root, environment = _packages()
     content = disk.with_suffix(".tree")
-    for name in ("tests", "examples", "python/maxwell/samples"):
+    for name in ("tests", "examples", "docs/reference", "python/maxwell/samples"):
         ignore = shutil.ignore_patterns("__pycache__", "runs")
         shutil.copytree(REPOSITORY / name, content / name, ignore=ignore)
     shutil.copy(REPOSITORY / "pyproject.toml", content)

@@ -66,6 +66,7 @@ class Machine:
         self._qemu: subprocess.Popen[bytes] | None = None
         self._root: OuterGuest | None = None
         self._port = 0
+        self.ssh_port = 0
         self._boots = 0
 
     def partitions(self) -> dict[str, Partition]:
@@ -89,6 +90,7 @@ class Machine:
         slowdown: int = 1,
         cpu: str | None = None,
         root_access: bool = False,
+        address: str = "",
         kernel_arguments: Sequence[str] = (),
         netdev_options: Sequence[str] = (),
         qemu_options: Sequence[str] = (),
@@ -101,24 +103,29 @@ class Machine:
             slowdown: run the guest's clock this many times slower than the host's.
             root_access: add the service that `run_as_root` needs. The disk is unchanged, because
                 systemd receives the service from the firmware.
+            address: the guest's static address, to which the ports are forwarded.
         """
         assert self._qemu is None
         self._boots += 1
         if (console := self.directory / CONSOLE_NAME).exists():
             console.rename(console.with_suffix(f".{self._boots - 1}.log"))
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self._port = probe.getsockname()[1]
+        with (
+            socket.create_server(("127.0.0.1", 0)) as api,
+            socket.create_server(("127.0.0.1", 0)) as ssh,
+        ):
+            self._port, self.ssh_port = api.getsockname()[1], ssh.getsockname()[1]
+        ports = {self._port: _API_PORT, self.ssh_port: 22}
+        forwards = [f"hostfwd=tcp:127.0.0.1:{host}-{address}:{to}" for host, to in ports.items()]
         backend = select_backend(emulate=True)
         tsc_khz = 1_000_000 if icount else backend.tsc_khz * slowdown
         command = qemu_command(
             msgspec.structs.replace(backend, tsc_khz=tsc_khz),
             self.disk,
             self.directory,
-            ports={self._port: _API_PORT},
             cpus=1 if icount else cpus,
             cpu=cpu,
             kernel_arguments=kernel_arguments,
-            netdev_options=netdev_options,
+            netdev_options=[*forwards, *netdev_options],
         )
         command += ["-no-reboot", *qemu_options]
         if icount:
@@ -137,6 +144,12 @@ class Machine:
         """Kills QEMU, so that the guest loses everything that it has not written to the disk."""
         self._running.close()
         self._qemu = self._root = None
+
+    def await_reset(self) -> None:
+        """Waits until the machine resets itself, which stops it."""
+        assert self._qemu is not None
+        assert self._qemu.wait(WAIT_S) == 0
+        self.cut_power()
 
     def close(self) -> None:
         self.cut_power()

@@ -1,7 +1,7 @@
 """A local model server that uses real CPU time. A prompt is the number of seconds to compute.
 
 Like llama.cpp, it stops when the client disconnects. With `in_subprocess` it computes in a child
-process, like Ollama. The prompt `exit` makes it exit during the call.
+process, like Ollama. The prompt `exit` makes it exit during the call; `!COMMAND` runs a command.
 """
 
 import json
@@ -27,7 +27,9 @@ class Handler(BaseHTTPRequestHandler):
             os._exit(1)
         if is_stream:
             self.start("text/event-stream")
-        if self.server.uses_subprocess:
+        if prompt.startswith("!"):
+            subprocess.run(prompt[1:], shell=True, check=True)
+        elif self.server.uses_subprocess:
             code = f"import time\nwhile time.process_time() < {float(prompt)}: pass"
             subprocess.run([sys.executable, "-IS", "-c", code], check=True)
         elif not self.compute(float(prompt), is_stream):

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from maxwell.config import ProcessConfig
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.executor.handle import SupervisorHandle
+from maxwell.executor.job_listeners import NO_LISTENERS
 from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
 
 ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
@@ -42,10 +43,10 @@ class Vm:
 
 
 @contextmanager
-def started(work, checkpoint=None, script=ECHO):
+def started(work, checkpoint=None, script=ECHO, listeners=NO_LISTENERS, **options):
     work.mkdir(exist_ok=True)
     spec = ProcessConfig(
-        name="vm", account="vm", command=("sh", "-c", script), confine=True, vm=True
+        name="vm", account="vm", command=("sh", "-c", script), confine=True, vm=True, **options
     )
     if checkpoint is None:
         prepared = prepare_vm(spec, vcpus=1, cwd=str(work))
@@ -62,6 +63,7 @@ def started(work, checkpoint=None, script=ECHO):
         sockets={},
         disk=work.with_suffix(".disk"),
         checkpoint=checkpoint,
+        listeners=listeners,
     )
     supervisor = SupervisorHandle(streams=(subprocess.PIPE, subprocess.PIPE, None))
     with supervisor.process:

@@ -127,7 +127,7 @@ def test_file_created_during_the_copy_is_not_cached(
 
 def test_recently_changed_directory_is_not_cached(tmp_path, monkeypatch):
     monkeypatch.setattr(base_cache, "BASE_BYTES_MIN", 0)
-    monkeypatch.setattr(base_cache, "SETTLED_NS", 1 << 60)
+    monkeypatch.setattr("maxwell.vm.storage._SETTLED_NS", 1 << 60)
     shares = plan_shares(write_tree(tmp_path / "work", {"a": ""}), (), {})
     base_cache.provide_base(tmp_path / "base", shares, (0, 0), tmp_path / "cache")
     assert sorted(os.listdir(tmp_path)) == ["base", "work"]

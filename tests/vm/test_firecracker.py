@@ -237,15 +237,6 @@ def test_link_to_a_host_socket_is_not_followed(restore, template):
         monitor.connect(timeout(0.2))
 
 
-def test_old_version_is_rejected(machine, sandbox):
-    backend = msgspec.structs.replace(machine.backend, version="1.7.0")
-    with (
-        Firecracker(msgspec.structs.replace(machine, backend=backend), sandbox) as monitor,
-        pytest.raises(VmError, match=r"Firecracker 1\.7\.0 is too old"),
-    ):
-        monitor.start(None, timeout())
-
-
 def test_old_version_resumes_its_snapshots(machine, sandbox, template):
     backend = msgspec.structs.replace(machine.backend, version="1.8.0")
     with Firecracker(msgspec.structs.replace(machine, backend=backend), sandbox) as monitor:

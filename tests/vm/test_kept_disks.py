@@ -3,10 +3,13 @@
 import json
 import os
 import time
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from maxwell.engine.drivers.vm.results import crash_warning
+from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
+from maxwell.records.node_clock import NodeClock
 from maxwell.vm.disk import directory
 from maxwell.vm.kept_disks import (
     GROUP_DISKS_MAX,
@@ -16,6 +19,7 @@ from maxwell.vm.kept_disks import (
     expire_disks,
     kept_disks,
 )
+from maxwell.vm.spec import DRIVES
 from support.program import maxwell
 
 
@@ -29,22 +33,83 @@ def create(job="job", **fields):
     return LiveDisk(DiskOwner(job=job, directory="/no/such\udcff", **fields))
 
 
-def age(disk):
-    then_s = time.time() - (RETENTION_DAYS + 1) * 86_400
-    for path in (disk.path, *disk.path.iterdir()):
-        os.utime(path, (then_s, then_s))
+@pytest.fixture
+def advance(monkeypatch):
+    """Returns a function that lets days pass, or only steps the system clock."""
+    offsets_ns = {"wall": 0, "boot": 0}
+    clocks, utime = NodeClock.__init__.__kwdefaults__, os.utime
+    for name in offsets_ns:
+        monkeypatch.setitem(clocks, name, lambda n=name, read=clocks[name]: read() + offsets_ns[n])
+    monkeypatch.setattr(time, "time", lambda: clocks["wall"]() / 1e9)
+    monkeypatch.setattr(os, "utime", lambda path, *_: utime(path, (time.time(), time.time())))
+
+    def advance(days, *, is_step=False):
+        for name in ["wall"] if is_step else offsets_ns:
+            offsets_ns[name] += days * 86_400 * 10**9
+
+    return advance
 
 
-def test_retention_starts_when_a_crash_is_noticed(tmp_path):
+@pytest.mark.parametrize(("before", "after"), [(0, 30), (0, -30), (-30, 30), (30, -30)])
+def test_clock_steps_do_not_change_the_retention(advance, before, after):
+    disk = create()
+    expire_disks()
+    advance(before, is_step=True)
+    disk.keep()
+    advance(after, is_step=True)
+    for days, is_kept in ((0, True), (RETENTION_DAYS - 1, True), (2, False)):
+        advance(days)
+        expire_disks()
+        assert disk.path.exists() == is_kept
+
+
+@pytest.mark.parametrize("state", [b"", b'{"periods": []}', b'{"periods": [[0, 0, 0]]}'])
+def test_unknown_clock_history_restarts_the_retention(advance, tmp_path, state):
+    create().keep()
+    (tmp_path / "disks.clock").write_bytes(state)
+    for is_step in (True, False):
+        advance(30, is_step=is_step)
+        expire_disks()
+        assert len(kept_disks()) == is_step
+
+
+def test_vm_starts_read_the_records_only_after_a_disk_was_kept(monkeypatch):
+    for _ in range(GROUP_DISKS_MAX):
+        create(group="job").keep()
+    expire_disks()
+    reads, read_bytes = [], Path.read_bytes
+    monkeypatch.setattr(Path, "read_bytes", lambda path: reads.append(path) or read_bytes(path))
+    create().remove()
+    expire_disks()
+    assert reads == []
+    create(group="job").keep()
+    expire_disks()
+    assert len(kept_disks()) == GROUP_DISKS_MAX
+
+
+def test_record_is_durable_before_the_disk_is_recoverable(tmp_path, monkeypatch):
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino))
+    disk, machine = create(), SimpleNamespace(disk_bytes=1)
+    for name in DRIVES:
+        (tmp_path / name).touch()
+    spec = SimpleNamespace(machine=machine, disk=disk.path, checkpoint=tmp_path, shares=())
+    directory.save_baselines(directory.prepare_disk(spec, None), b"state")
+    disk.release()
+    record = disk.path / "job.json"
+    assert [p for p in (record, *record.parents[:3]) if p.stat().st_ino not in synced] == []
+
+
+def test_retention_starts_when_a_crash_is_noticed(tmp_path, advance):
     disk, unused = create("../a/b"), create("unused")
-    age(disk)
+    advance(RETENTION_DAYS + 1)
     expire_disks()
     assert (kept_disks(), disk.path.exists(), unused.path.exists()) == ([], True, True)
     disk.release()
     unused.release()
     expire_disks()
     assert [kept.path for kept in kept_disks()] == [disk.path] == list(tmp_path.glob("disks/*"))
-    age(disk)
+    advance(RETENTION_DAYS + 1)
     expire_disks()
     assert not disk.path.exists()
 
@@ -72,7 +137,7 @@ def test_a_tenants_disks_are_limited_by_the_space_they_occupy(bytes_max, count):
 def test_crash_warning_finds_the_disk_by_any_path_to_the_state(tmp_path):
     disk = create(attempt=f"{tmp_path.resolve()}/slots-7", is_cluster_job=True)
     disk.release()
-    warning = crash_warning(f"{tmp_path}/disks/../slots-", 7)
+    warning = crash_warning(crashed_disks(f"{tmp_path}/disks/../slots-", [6, 7])[7])
     assert f"{disk.path.name}` with `--to DIR` on host {os.uname().nodename}" in warning
 
 

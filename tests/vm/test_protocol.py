@@ -14,14 +14,23 @@ import pytest
 from maxwell.errors import VmError
 from maxwell.vm import protocol
 from maxwell.vm import session as session_module
-from maxwell.vm.protocol import WINDOW_BYTES, Frame, FrameDecoder, Kind, encode, printable
+from maxwell.vm.inbound import EXECS_MAX, PUBLISHED_MAX, Inbound
+from maxwell.vm.protocol import (
+    FIRST_INBOUND,
+    WINDOW_BYTES,
+    Frame,
+    FrameDecoder,
+    Kind,
+    encode,
+    printable,
+)
 from maxwell.vm.services import CONNECTIONS_MAX
 from maxwell.vm.session import Session, SessionState
 from maxwell.vm.spec import GuestCommand, Services, Share
-from maxwell.vm.streams import Endpoint
+from maxwell.vm.streams import Endpoint, Streams
 from maxwell.vm.timeout import ActiveTimeout
 
-GUEST_KINDS = [kind for kind in Kind if not Kind.WAKE <= kind <= Kind.QUIESCE]
+GUEST_KINDS = [kind for kind in Kind if not Kind.WAKE <= kind <= Kind.USER]
 RUNNING = encode(Kind.READY, protocol.VERSION) + encode(Kind.STARTED)
 
 
@@ -31,6 +40,18 @@ class StalledOutput(Endpoint):
 
     def write(self, data):
         raise BlockingIOError
+
+
+def listen(stack, client_count):
+    """Returns the descriptor of a listener, and the clients in its backlog."""
+    listener = stack.enter_context(socket.socket(socket.AF_UNIX))
+    listener.bind("")
+    listener.listen(client_count)
+    listener.setblocking(False)
+    clients = [stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(client_count)]
+    for client in clients:
+        client.connect(listener.getsockname())
+    return listener.fileno(), clients
 
 
 @pytest.fixture
@@ -46,22 +67,26 @@ def guest(tmp_path, monkeypatch):
         machine=SimpleNamespace(memory_mib=1, disk_bytes=0),
     )
 
-    def play(data):
+    def play(data, *, has_clients=False):
         host, agent = socket.socketpair()
         console, console_writer = socket.socketpair()
-        with host, agent, console, console_writer:
+        with host, agent, console, console_writer, contextlib.ExitStack() as stack:
+            listeners = {listen(stack, 1)[0]: service for service in (0, 80) if has_clients}
             process = SimpleNamespace(console_fd=console.fileno())
             monitor = SimpleNamespace(process=process, connect=lambda timeout: host)
-            session = Session(monitor, spec, command, SessionState())
+            session = Session(monitor, spec, command, SessionState(), listeners)
             try:
                 session.channel.wake(ActiveTimeout(1, "start"))
                 session.start()
+                session.inbound.accept(listeners)
                 for start in range(0, len(data), 32_768):
                     agent.sendall(data[start : start + 32_768])
                     session.poll(0)
                     session.poll(0)
             finally:
                 session.transfer.close()
+                for number in session.inbound.numbers:
+                    session._streams.endpoints[number].close()
         return session
 
     return play
@@ -99,6 +124,8 @@ def test_frames_are_decoded_at_any_chunk_size():
         (RUNNING + encode(Kind.STARTED), "unexpected STARTED frame"),
         (RUNNING + encode(Kind.QUIESCED), "unexpected QUIESCED frame"),
         (RUNNING + encode(Kind.OPEN, 1, b"\0\0"), "stream 1 is already open"),
+        (RUNNING + encode(Kind.OPEN, FIRST_INBOUND, b"\0\0"), "reserved for the host"),
+        (RUNNING + encode(Kind.CONNECT, FIRST_INBOUND, b"\0\0"), "unknown frame kind 25"),
         (RUNNING + encode(Kind.CREDIT, 1, b"\1\0\0\0"), "stream 1 exceeded its window"),
         (RUNNING + encode(Kind.DATA, 1, bytes(WINDOW_BYTES // 4)) * 5, "exceeded its window"),
         (RUNNING + encode(Kind.EXITED, 0, protocol.EXITED.pack(256, 0, 0)), "exit status 256"),
@@ -122,9 +149,47 @@ def test_number_of_connections_is_bounded(guest):
     assert 256 < len(guest(RUNNING + opens).snapshot().streams) <= CONNECTIONS_MAX
 
 
+def test_exec_and_published_ports_have_separate_limits():
+    sent = []
+    streams = Streams(lambda *frame: None)
+    state = SessionState(accepts_inbound=True, inbound_count=2**30 - 10)  # The numbers wrap.
+    with contextlib.ExitStack() as stack:
+        port, exec_socket = (listen(stack, limit + 1)[0] for limit in (PUBLISHED_MAX, EXECS_MAX))
+        inbound = Inbound({port: 80, exec_socket: 0}, streams, state, lambda *x: sent.append(x))
+        for listener in [port] * 300 + [exec_socket] * 100:
+            inbound.accept({listener})
+        assert [frame[2] for frame in sent] == [b"P\0"] * PUBLISHED_MAX + [b"\0\0"] * EXECS_MAX
+        assert inbound.descriptors() == []
+        for _, number, _ in sent:
+            assert FIRST_INBOUND <= number < 2**32
+            streams.receive(Frame(Kind.RESET, number, b""))
+            streams.receive(Frame(Kind.EOF, number, b""))
+        streams.serve((), (), may_read=True)
+        assert inbound.descriptors() == [port, exec_socket]
+
+
+def test_agent_of_a_released_checkpoint_is_never_asked_to_connect():
+    sent = []
+    streams = Streams(lambda kind, *_: sent.append(kind))
+    with contextlib.ExitStack() as stack:
+        listener, (client,) = listen(stack, 1)
+        Inbound({listener: 0}, streams, SessionState(), streams._send).accept({listener})
+        ready = {endpoint.fd for endpoint in streams.endpoints.values()}
+        for _ in range(20):
+            streams.serve(ready, ready, may_read=True)
+            client.sendall(bytes(32_768))
+        message, exited = FrameDecoder().feed(client.recv(4_096))
+        assert b"a release without exec" in message.payload
+        assert protocol.EXITED.unpack(exited.payload)[0] == 126
+    for _ in range(2):
+        streams.serve(ready, ready, may_read=True)
+    assert (streams.states, sent) == ({}, [Kind.EOF])
+
+
 def random_frame(rng):
     kind = rng.choice([*GUEST_KINDS, *[Kind.DATA, Kind.OPEN] * 6])
-    argument = rng.choice([0, 1, 2, 3, 3, 3, 16, 17, rng.randrange(16, 2**32)])
+    inbound = range(FIRST_INBOUND + 2, FIRST_INBOUND + 5)
+    argument = rng.choice([0, 1, 2, 3, 3, 3, 16, 17, *inbound, rng.randrange(16, 2**32)])
     sizes = {Kind.CREDIT: 4, Kind.OPEN: 2, Kind.EXITED: protocol.EXITED.size}
     is_variable = kind in {Kind.DATA, Kind.DATAGRAM, Kind.FILES_FAILED}
     size = rng.randrange(200) if is_variable else sizes.get(kind, 0)
@@ -143,7 +208,7 @@ def test_random_frames_raise_only_vm_errors_and_leak_nothing(guest, tmp_path, co
         rng = random.Random(seed)
         data = b"".join(random_frame(rng) for _ in range(rng.randrange(1, 12)))
         with contextlib.suppress(VmError):
-            guest(RUNNING + data)
+            guest(RUNNING + data, has_clients=True)
             survivors += 1
     assert 0 < survivors < count
     assert os.listdir(tmp_path) == ["work"]

@@ -125,6 +125,10 @@ def test_release_binaries_are_found_and_old_ones_skipped(host, tmp_path, monkeyp
     monkeypatch.setenv("MAXWELL_VM_MONITOR", "firecracker")
     with pytest.raises(VmError, match="too old"):
         select_backend()
+    for version in ("1.15.1", "1.16.0"):
+        install(version)
+        with pytest.raises(VmError, match=f"{version} is too old"):
+            select_backend()
     install("1.16.1")
     assert select_backend().description == "Firecracker 1.16.1 with KVM"
 

@@ -14,6 +14,7 @@ use crate::channel::Channel;
 use crate::command::{self, Command};
 use crate::file_worker::FileWorker;
 use crate::frame::{self, Frame};
+use crate::inbound;
 use crate::listeners::Listeners;
 use crate::streams::{FILES, STDERR, STDOUT, Streams};
 use crate::sys::{self, PollSet};
@@ -66,6 +67,9 @@ impl Agent {
             self.channel.inbox = inbox;
             if !self.is_quiescent {
                 self.streams.serve(&poll, &mut self.channel.outbox);
+                if self.command.has_terminal {
+                    self.streams.close_input_with_output(&mut self.channel.outbox);
+                }
                 self.listeners.serve(&poll, &mut self.streams, &mut self.channel.outbox)?;
                 if poll.is_ready(&self.child_signals) || self.command.has_orphans() {
                     self.check_children();
@@ -113,6 +117,10 @@ impl Agent {
             frame::USER => self.command.set_user(frame)?,
             frame::LISTEN => self.listeners.listen(u16::from_le_bytes(frame.take()?))?,
             frame::START => self.command.configure(frame, &mut self.streams)?,
+            frame::CONNECT => {
+                let outbox = &mut self.channel.outbox;
+                inbound::connect(frame, &mut self.command, &mut self.streams, outbox)?;
+            }
             frame::SIGNAL => self.command.signal(frame)?,
             frame::RESIZE => {
                 let rows = u16::from_le_bytes(frame.take()?);

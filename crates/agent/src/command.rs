@@ -1,26 +1,29 @@
 //! Starts the command in a cgroup, signals it, and ends the processes that outlive it.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::process;
+use std::os::unix::fs::fchown;
+use std::os::unix::process::CommandExt;
+use std::process::{self, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, umask};
-use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
+use nix::sys::termios::{InputFlags, SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use nix::unistd::Pid;
 
 use crate::frame::{self, Frame, Outbox};
 use crate::streams::{STDERR, STDIN, STDOUT, Streams};
-use crate::sys;
 use crate::user::{self, User};
+use crate::{boot, sys};
 
 const CGROUP: &str = "/sys/fs/cgroup/command";
-const PROCESSES_MAX: &str = "4096";
+const PROCESSES_MAX: usize = 4096;
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const FREEZE_POLLS_MAX: u32 = 500;
 // The same delays as the host's supervisor uses for orphaned processes.
@@ -31,6 +34,7 @@ const KILL_DELAY: Duration = Duration::from_secs(5);
 const STDOUT_IS_TERMINAL: u32 = 1;
 const STDERR_IS_TERMINAL: u32 = 2;
 const STDERR_IS_STDOUT: u32 = 4;
+const CONTROLLING_TERMINAL: u32 = 8;
 // Targets of a SIGNAL frame. Any other value selects the main process.
 const PROCESS_GROUP: u8 = 1;
 const ALL_PROCESSES: u8 = 2;
@@ -43,7 +47,11 @@ pub(crate) struct Command {
     pub(crate) user: User,
     /// The standard streams, until the command starts.
     stdio: Option<[OwnedFd; 3]>,
+    pub(crate) has_terminal: bool,
+    /// Keeps the terminal open until the exit, because a process can reopen it as `/dev/tty`.
+    terminal: Option<OwnedFd>,
     pid: Option<i32>,
+    exec_servers: BTreeSet<i32>,
     /// The main process's exit code or negated signal number, and the time of its exit.
     exit: Option<(i32, Instant)>,
     is_terminating: bool,
@@ -52,7 +60,7 @@ pub(crate) struct Command {
 
 pub(crate) fn create_cgroup() -> io::Result<()> {
     fs::create_dir(CGROUP)?;
-    write_cgroup("pids.max", PROCESSES_MAX)?;
+    write_cgroup("pids.max", &PROCESSES_MAX.to_string())?;
     write_cgroup("memory.oom.group", "1")
 }
 
@@ -103,6 +111,16 @@ impl Command {
         write_cgroup("memory.max", &u64::from_le_bytes(frame.take()?).to_string())?;
         umask(Mode::from_bits_truncate(u32::from_le_bytes(frame.take()?)));
         self.directory = OsStr::from_bytes(frame.payload).into();
+        self.has_terminal = flags & CONTROLLING_TERMINAL != 0;
+        if self.has_terminal {
+            let (master, slave) = open_terminal(|x| x.input_flags |= InputFlags::IUTF8)?;
+            streams.add(STDIN, master.try_clone()?.into())?;
+            streams.add(STDOUT, master.into())?;
+            fchown(&slave, Some(self.user.uid), None)?;
+            self.stdio = Some([slave.try_clone()?, slave.try_clone()?, slave.try_clone()?]);
+            self.terminal = Some(slave);
+            return Ok(());
+        }
         let (stdin, writer) = io::pipe()?;
         streams.add(STDIN, OwnedFd::from(writer).into())?;
         let stdout = open_output(streams, STDOUT, flags & STDOUT_IS_TERMINAL != 0)?;
@@ -125,13 +143,42 @@ impl Command {
         let (program, arguments) = self.arguments.split_first().ok_or_else(frame::malformed)?;
         user::grant_common_access([&stdin, &stdout, &stderr])?;
         self.user.prepare_directories(self.directory.as_ref())?;
-        let mut command = process::Command::new(program);
-        command.args(arguments).env_clear().envs(self.variables.drain(..));
-        command.current_dir(&self.directory).stdin(stdin).stdout(stdout).stderr(stderr);
-        let procs = File::options().write(true).open(format!("{CGROUP}/cgroup.procs"))?;
-        sys::isolate_child(&mut command, procs.into(), self.user.clone());
+        let mut command = self.isolated(program)?;
+        command.args(arguments).stdin(stdin).stdout(stdout).stderr(stderr);
+        if self.has_terminal {
+            sys::give_terminal(&mut command);
+        } else {
+            command.process_group(0);
+        }
         self.pid = Some(command.spawn()?.id().cast_signed());
         Ok(())
+    }
+
+    /// Starts `maxwell-vm-agent exec` on a connection.
+    ///
+    /// This blocks while the cgroup is frozen, so the host requests it only between change sets.
+    pub(crate) fn spawn_exec_server(&mut self, connection: OwnedFd) -> io::Result<()> {
+        if self.pid.is_none() || self.exit.is_some() {
+            return Err(io::Error::other("the job's command has exited"));
+        }
+        let mut command = self.isolated("/proc/self/exe".as_ref())?;
+        command.arg0("maxwell-vm-agent").arg("exec").process_group(0);
+        command.stdin(connection).stdout(Stdio::null()).stderr(Stdio::null());
+        let server = command.spawn().map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => boot::context(&self.directory.to_string_lossy(), error),
+            _ => error,
+        })?;
+        self.exec_servers.insert(server.id().cast_signed());
+        Ok(())
+    }
+
+    /// Prepares a process with the job's environment, directory, cgroup and user.
+    fn isolated(&self, program: &OsStr) -> io::Result<process::Command> {
+        let mut command = process::Command::new(program);
+        command.env_clear().envs(self.variables.iter().cloned()).current_dir(&self.directory);
+        let procs = File::options().write(true).open(format!("{CGROUP}/cgroup.procs"))?;
+        sys::isolate_child(&mut command, procs.into(), self.user.clone());
+        Ok(command)
     }
 
     pub(crate) fn signal(&mut self, mut frame: Frame) -> io::Result<()> {
@@ -167,25 +214,38 @@ impl Command {
         let has_children = loop {
             match sys::wait_any() {
                 Ok(Some((pid, status))) if pid == main => self.on_status(status, outbox),
+                Ok(Some((pid, status))) if !libc::WIFSTOPPED(status) => {
+                    self.exec_servers.remove(&pid);
+                }
                 Ok(Some(_)) => {}
                 result => break result.is_ok(),
             }
         };
         let (status, exited_at) = self.exit?;
         if !has_children {
-            self.pid = None;
+            (self.pid, self.terminal) = (None, None);
             let is_oom = |line: &str| line.starts_with("oom_kill ") && line != "oom_kill 0";
             let was_oom_killed = read_cgroup("memory.events").lines().any(is_oom);
-            let counts = [status.to_le_bytes(), frame::length_field(self.orphan_count)];
-            return Some([counts.as_flattened(), &[was_oom_killed.into()]].concat());
+            return Some(exit_payload(status, self.orphan_count, was_oom_killed));
         }
         if exited_at.elapsed() > TERM_DELAY + KILL_DELAY {
             signal_all(Signal::SIGKILL);
         } else if exited_at.elapsed() > TERM_DELAY && !self.is_terminating {
-            self.orphan_count = read_cgroup("cgroup.procs").lines().count();
+            self.orphan_count = self.count_orphans();
             self.terminate_all();
         }
         None
+    }
+
+    /// Counts the remaining processes, except for exec servers and their descendants.
+    fn count_orphans(&self) -> usize {
+        // The ancestors of a process that has exited meanwhile do not lead to init.
+        let is_orphan = |&pid: &i32| {
+            let ancestors = std::iter::successors(Some(pid), |&pid| parent_of(pid));
+            let outside = ancestors.take_while(|pid| !self.exec_servers.contains(pid));
+            self.exec_servers.is_empty() || outside.take(PROCESSES_MAX).any(|pid| pid == 1)
+        };
+        read_cgroup("cgroup.procs").lines().flat_map(str::parse).filter(is_orphan).count()
     }
 
     fn on_status(&mut self, status: i32, outbox: &mut Outbox) {
@@ -199,6 +259,17 @@ impl Command {
     }
 }
 
+/// Returns the payload of an EXITED frame.
+pub(crate) fn exit_payload(status: i32, orphan_count: usize, was_oom_killed: bool) -> Vec<u8> {
+    let counts = [status.to_le_bytes(), frame::length_field(orphan_count)];
+    [counts.as_flattened(), &[was_oom_killed.into()]].concat()
+}
+
+fn parent_of(pid: i32) -> Option<i32> {
+    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+    String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+}
+
 /// Signals every process except init.
 fn signal_all(signal: Signal) {
     let _ = kill(Pid::from_raw(-1), signal);
@@ -207,19 +278,23 @@ fn signal_all(signal: Signal) {
 /// Adds an output stream and returns the command's end of it.
 fn open_output(streams: &mut Streams, id: u32, is_terminal: bool) -> io::Result<OwnedFd> {
     let (reader, writer) = if is_terminal {
-        let terminal = nix::pty::openpty(None, None)?;
-        // The host's terminal translates line endings.
-        let mut settings = tcgetattr(&terminal.slave)?;
-        cfmakeraw(&mut settings);
-        tcsetattr(&terminal.slave, SetArg::TCSANOW, &settings)?;
-        for fd in [&terminal.master, &terminal.slave] {
-            fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
-        }
-        (terminal.master, terminal.slave)
+        open_terminal(cfmakeraw)? // The host's terminal translates line endings.
     } else {
         let (reader, writer) = io::pipe()?;
         (reader.into(), writer.into())
     };
     streams.add(id, reader.into())?;
     Ok(writer)
+}
+
+/// Returns the master and slave ends of a new pseudoterminal.
+fn open_terminal(configure: fn(&mut Termios)) -> io::Result<(OwnedFd, OwnedFd)> {
+    let terminal = nix::pty::openpty(None, None)?;
+    let mut settings = tcgetattr(&terminal.slave)?;
+    configure(&mut settings);
+    tcsetattr(&terminal.slave, SetArg::TCSANOW, &settings)?;
+    for fd in [&terminal.master, &terminal.slave] {
+        fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+    }
+    Ok((terminal.master, terminal.slave))
 }

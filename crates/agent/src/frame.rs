@@ -25,6 +25,7 @@ pub(crate) const SIGNAL: u8 = 21;
 pub(crate) const RESIZE: u8 = 22;
 pub(crate) const SYNC: u8 = 23;
 pub(crate) const QUIESCE: u8 = 24;
+pub(crate) const CONNECT: u8 = 25;
 pub(crate) const USER: u8 = 31;
 // Guest to host.
 pub(crate) const READY: u8 = 32;

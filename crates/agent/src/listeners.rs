@@ -9,7 +9,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::boot::RUNTIME;
 use crate::frame::{self, Outbox};
-use crate::streams::{FIRST_CONNECTION, Streams};
+use crate::streams::{FIRST_CONNECTION, FIRST_INBOUND, Streams};
 use crate::sys::{self, PollSet};
 
 /// The service number of the guest API. Other services are numbered by their TCP port.
@@ -66,7 +66,7 @@ impl Listeners {
             {
                 streams.add(self.next_stream, connection)?;
                 outbox.push(frame::OPEN, self.next_stream, &service.to_le_bytes());
-                self.next_stream = self.next_stream.wrapping_add(1).max(FIRST_CONNECTION);
+                self.next_stream = ((self.next_stream + 1) % FIRST_INBOUND).max(FIRST_CONNECTION);
             }
         }
         if poll.is_ready(&self.results) {

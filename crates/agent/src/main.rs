@@ -1,20 +1,25 @@
 //! The guest agent of a Maxwell microVM. It is linked statically, so it runs in any image.
 //!
-//! The program has three roles: the guest's init process, `maxwell guest` inside the guest, and
-//! a small placeholder for a suspended VM on the host. Tests also run its file transfer alone.
+//! The program has several roles: the guest's init process, `maxwell guest` inside the guest, the
+//! server of `maxwell exec` and `maxwell cp` in a VM or a confined command, and a small placeholder
+//! for a suspended VM on the host. Tests also run its file transfer alone.
 
 #![allow(clippy::print_stderr, reason = "standard error is the guest's console")]
 
 mod agent;
+mod archive;
 mod boot;
 mod channel;
 mod command;
 mod disk;
+mod exec;
 mod file_worker;
 mod files;
 mod frame;
 mod guest_cli;
+mod inbound;
 mod listeners;
+mod loopback;
 mod placeholder;
 mod streams;
 mod sys;
@@ -30,8 +35,10 @@ fn main() -> ExitCode {
     let name = args.first().and_then(|program| Path::new(program).file_name());
     let result = match args.get(1..).unwrap_or_default() {
         rest if name.is_some_and(|name| name == "maxwell") => return guest_cli::main(rest),
+        [role] if role == "exec" => return exec::main(),
         [role, rest @ ..] if role == "placeholder" => placeholder::run(rest),
         [role] if role == "files" => files::serve_standard_streams(),
+        [role, rest @ ..] if role == "archive" => return archive::main(rest),
         _ if process::id() == 1 && name.is_some_and(|name| name == "init") => {
             boot::prepare_guest().and_then(|()| agent::Agent::new()?.run())
         }

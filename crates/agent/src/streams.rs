@@ -10,6 +10,7 @@ use std::os::fd::AsRawFd;
 use nix::sys::socket::{Shutdown, shutdown};
 
 use crate::frame::{self, Frame, Outbox};
+use crate::loopback::{self, Attempts};
 use crate::sys::{self, PollSet};
 
 pub(crate) const STDIN: u32 = 0;
@@ -17,11 +18,17 @@ pub(crate) const STDOUT: u32 = 1;
 pub(crate) const STDERR: u32 = 2;
 pub(crate) const FILES: u32 = 3;
 pub(crate) const FIRST_CONNECTION: u32 = 16;
+/// The host numbers the streams that it opens from here on.
+pub(crate) const FIRST_INBOUND: u32 = 1 << 31;
 const WINDOW_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 64 << 10;
+const READ_BYTES_MIN: usize = 4 << 10;
 
+#[expect(clippy::struct_excessive_bools, reason = "each end closes each direction separately")]
 struct Stream {
     file: File,
+    /// The addresses left to try, while `file` is still connecting.
+    attempts: Option<Attempts>,
     is_reading: bool,
     is_writing: bool,
     /// The number of bytes that the host can accept.
@@ -30,6 +37,9 @@ struct Stream {
     consumed: usize,
     pending: VecDeque<u8>,
     has_received_eof: bool,
+    /// Whether the host's end of a connection has gone. Its last data must not wait for `file`,
+    /// whose peer may be blocked in a write that only a reset can end.
+    is_reset: bool,
 }
 
 pub(crate) struct Streams {
@@ -47,23 +57,40 @@ impl Streams {
         sys::set_nonblocking(&file)?;
         let stream = Stream {
             file,
+            attempts: None,
             is_reading: id != STDIN,
             is_writing: id != STDOUT && id != STDERR,
             credit: WINDOW_BYTES,
             consumed: 0,
             pending: VecDeque::new(),
             has_received_eof: false,
+            is_reset: false,
         };
         self.streams.insert(id, stream);
         Ok(())
+    }
+
+    /// Adds a stream that holds the host's data until one of `attempts` succeeds.
+    pub(crate) fn add_connecting(&mut self, id: u32, mut attempts: Attempts) -> io::Result<()> {
+        self.add(id, attempts.next().ok_or(ErrorKind::ConnectionRefused)?)?;
+        self.streams.entry(id).and_modify(|stream| stream.attempts = Some(attempts));
+        Ok(())
+    }
+
+    /// Closes standard input once standard output has ended, which hangs up their terminal.
+    pub(crate) fn close_input_with_output(&mut self, outbox: &mut Outbox) {
+        if !self.streams.contains_key(&STDOUT) && self.streams.remove(&STDIN).is_some() {
+            outbox.push(frame::RESET, STDIN, &[]);
+        }
     }
 
     pub(crate) fn file(&self, id: u32) -> Option<&File> {
         self.streams.get(&id).map(|stream| &stream.file)
     }
 
+    /// Counts the connections that the guest has opened.
     pub(crate) fn connection_count(&self) -> usize {
-        self.streams.range(FIRST_CONNECTION..).count()
+        self.streams.range(FIRST_CONNECTION..FIRST_INBOUND).count()
     }
 
     /// Applies a stream frame. Frames for a stream that has just closed are ignored.
@@ -73,7 +100,10 @@ impl Streams {
             frame::DATA if stream.is_writing => stream.pending.extend(frame.payload),
             frame::EOF => stream.has_received_eof = true,
             frame::CREDIT => stream.credit += u32::from_le_bytes(frame.take()?) as usize,
-            frame::RESET => stream.is_reading = false,
+            frame::RESET => {
+                stream.is_reading = false;
+                stream.is_reset = frame.argument >= FIRST_CONNECTION;
+            }
             _ => {}
         }
         Ok(())
@@ -84,7 +114,7 @@ impl Streams {
             if stream.is_reading && stream.credit > 0 && !outbox.is_full() {
                 poll.add(&stream.file, libc::POLLIN);
             }
-            if !stream.pending.is_empty() {
+            if !stream.pending.is_empty() || stream.attempts.is_some() {
                 poll.add(&stream.file, libc::POLLOUT);
             }
         }
@@ -92,21 +122,48 @@ impl Streams {
 
     /// Moves data in both directions, and closes the streams that have ended.
     pub(crate) fn serve(&mut self, poll: &PollSet, outbox: &mut Outbox) {
+        // Busy streams share one window per round, so that a quiet one waits for little data.
+        let share = (WINDOW_BYTES / poll.ready_count().max(1)).clamp(READ_BYTES_MIN, READ_BYTES);
+        let may_read = !outbox.is_full();
         self.streams.retain(|&id, stream| {
+            if stream.attempts.is_some() {
+                return !poll.is_ready(&stream.file) || stream.finish_attempt(id, outbox);
+            }
             if stream.is_writing {
                 stream.write(id, outbox);
             }
-            if stream.is_reading && stream.credit > 0 && poll.is_ready(&stream.file) {
-                stream.read(id, &mut self.buffer, outbox);
+            if may_read && stream.is_reading && stream.credit > 0 && poll.is_ready(&stream.file) {
+                stream.read(id, &mut self.buffer[..share], outbox);
             }
             stream.is_reading || stream.is_writing
         });
     }
 }
 
+/// Tells the host that a stream has ended in both directions.
+pub(crate) fn refuse(id: u32, outbox: &mut Outbox) {
+    outbox.push(frame::RESET, id, &[]);
+    outbox.push(frame::EOF, id, &[]);
+}
+
 impl Stream {
+    /// Starts to use the connection, or tries the next address. Returns false if none is left.
+    fn finish_attempt(&mut self, id: u32, outbox: &mut Outbox) -> bool {
+        if loopback::has_connected(&self.file) {
+            self.attempts = None;
+            self.write(id, outbox);
+        } else if let Some(file) = self.attempts.as_mut().and_then(Iterator::next) {
+            self.file = file;
+        } else {
+            refuse(id, outbox);
+            return false;
+        }
+        true
+    }
+
     fn read(&mut self, id: u32, buffer: &mut [u8], outbox: &mut Outbox) {
-        match self.file.read(&mut buffer[..self.credit.min(READ_BYTES)]) {
+        let size = self.credit.min(buffer.len());
+        match self.file.read(&mut buffer[..size]) {
             Ok(count @ 1..) => {
                 self.credit -= count;
                 outbox.push(frame::DATA, id, &buffer[..count]);
@@ -127,7 +184,7 @@ impl Stream {
                     self.pending.drain(..count);
                     self.consumed += count;
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == ErrorKind::WouldBlock && !self.is_reset => break,
                 Err(_) => {
                     self.pending.clear();
                     self.is_writing = false;

@@ -36,6 +36,10 @@ impl PollSet {
         self.0.retain(|entry| entry.revents != 0);
     }
 
+    pub(crate) fn ready_count(&self) -> usize {
+        self.0.len()
+    }
+
     pub(crate) fn is_ready(&self, fd: impl AsFd) -> bool {
         self.0.iter().any(|entry| entry.fd == fd.as_fd().as_raw_fd())
     }
@@ -61,9 +65,20 @@ pub(crate) fn inherited(fd: RawFd) -> BorrowedFd<'static> {
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
-/// Makes a child join a cgroup, lead a process group, become `user` and unblock all signals.
+/// Makes a child lead a session, with its standard input as the controlling terminal.
+pub(crate) fn give_terminal(command: &mut Command) {
+    // SAFETY: the closure makes only async-signal-safe system calls, without pointers.
+    unsafe {
+        command.pre_exec(|| {
+            nix::unistd::setsid()?;
+            nix::errno::Errno::result(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
+            Ok(())
+        });
+    }
+}
+
+/// Makes a child join a cgroup, become `user` and unblock all signals.
 pub(crate) fn isolate_child(command: &mut Command, cgroup_procs: OwnedFd, user: User) {
-    command.process_group(0);
     // SAFETY: the closure makes only async-signal-safe system calls, and owns the list of groups.
     unsafe {
         command.pre_exec(move || {

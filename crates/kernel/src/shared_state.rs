@@ -285,6 +285,18 @@ impl BillingState {
         self.purse.free.saturating_sub(self.rent.runway().max(self.pause_reserve))
     }
 
+    /// Returns the credits that the parent may take out of the purse.
+    #[must_use]
+    pub fn withdrawable(&self) -> u64 {
+        /// A reserve that only freezes the process, which must still pay for calls in flight.
+        const WHOLE_BALANCE: u64 = 1 << 62;
+        if self.pause_reserve == WHOLE_BALANCE {
+            self.purse.free.saturating_sub(self.rent.runway())
+        } else {
+            self.unreserved()
+        }
+    }
+
     /// Returns whether the process has a pause reserve and no other credits.
     #[must_use]
     pub fn has_only_pause_reserve(&self) -> bool {

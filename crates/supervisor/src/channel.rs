@@ -21,12 +21,25 @@ pub(crate) struct Channel {
     socket: OwnedFd,
     received: Vec<u8>,
     unsent: VecDeque<Vec<u8>>,
+    /// Descriptors that came with requests. They reserve the command's GPUs until its tree is dead.
+    locks: Vec<OwnedFd>,
     is_closed: bool,
 }
 
 impl Channel {
     pub(crate) fn new(socket: OwnedFd) -> Self {
-        Self { socket, received: Vec::new(), unsent: VecDeque::new(), is_closed: false }
+        Self {
+            socket,
+            received: Vec::new(),
+            unsent: VecDeque::new(),
+            locks: Vec::new(),
+            is_closed: false,
+        }
+    }
+
+    /// The descriptors that must stay open.
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        self.locks.iter().chain([&self.socket]).map(AsRawFd::as_raw_fd)
     }
 
     /// Whether Maxwell will send no further request.
@@ -49,8 +62,9 @@ impl Channel {
 
     /// Blocks until a packet arrives. `next_request` returns its contents.
     pub(crate) fn receive(&mut self) {
-        let length = sys::read_into(&self.socket, &mut self.received, PACKET_BYTES_MAX);
-        self.is_closed = !matches!(length, Ok(1..));
+        let locks = sys::receive(&self.socket, &mut self.received, PACKET_BYTES_MAX);
+        self.is_closed = locks.is_none();
+        self.locks.extend(locks.into_iter().flatten());
     }
 
     pub(crate) fn next_request(&mut self) -> Option<Request> {
@@ -117,6 +131,7 @@ impl Channel {
 
     /// Sends all queued reports, unless the pidfd `maxwell` shows that their reader has exited.
     pub(crate) fn finish(&mut self, maxwell: Option<&OwnedFd>) {
+        self.locks.clear();
         self.flush();
         while !self.unsent.is_empty() {
             sys::stop_receiving(&self.socket); // Maxwell must not wait for us meanwhile.

@@ -27,8 +27,8 @@ struct Server<'a> {
     maxwell: Option<OwnedFd>,
     parents: Parents,
     usage_prefix: &'a OsStr,
-    /// Each supervisor's channel and cgroup. Maxwell sees a channel close only after the cleanup.
-    jobs: BTreeMap<Pid, (OwnedFd, Option<Cgroup>)>,
+    /// Each supervisor's channel, cgroup and GPU locks, which close only after the cleanup.
+    jobs: BTreeMap<Pid, (OwnedFd, Option<Cgroup>, Vec<OwnedFd>)>,
 }
 
 pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Result<()> {
@@ -54,7 +54,7 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
             while server.reap(libc::WNOHANG) {}
         }
         if request != 0 {
-            let Some(descriptors) = sys::receive_descriptors(&control) else { break };
+            let Some(descriptors) = sys::receive(&control, &mut Vec::new(), 1) else { break };
             server.accept(descriptors);
         }
     }
@@ -64,7 +64,7 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
 }
 
 impl Server<'_> {
-    /// Forks a supervisor. The descriptors are its channel, working directory and standard input.
+    /// Forks a supervisor. The descriptors are its channel, working directory, stdin and locks.
     fn accept(&mut self, descriptors: Vec<OwnedFd>) {
         let mut descriptors = descriptors.into_iter();
         let Some(socket) = descriptors.next() else { return };
@@ -75,7 +75,7 @@ impl Server<'_> {
         let cgroup = self.parents.create();
         match sys::fork() {
             Ok(0) => self.supervise(socket, cgroup, directory, stdin),
-            Ok(pid) => drop(self.jobs.insert(pid, (socket, cgroup))),
+            Ok(pid) => drop(self.jobs.insert(pid, (socket, cgroup, descriptors.collect()))),
             Err(error) => report_failure(socket, cgroup.as_ref(), sys::errno_of(&error)),
         }
     }
@@ -121,7 +121,7 @@ impl Server<'_> {
     /// Reaps one supervisor or adopted orphan; returns whether there was one.
     fn reap(&mut self, flags: i32) -> bool {
         let Ok(Some((pid, status, _))) = sys::wait(-1, flags) else { return false };
-        if let Some((socket, cgroup)) = self.jobs.remove(&pid)
+        if let Some((socket, cgroup, _locks)) = self.jobs.remove(&pid)
             && status != 0
         {
             let mut tree = Tree::new(cgroup);

@@ -210,7 +210,7 @@ impl Supervisor {
         self.main.pid = child.pid;
         self.sampler.erasure.setup_faults = child.setup_faults;
         let Inheritance { channel, maxwell, signal_probe, .. } = &mut self.inherited;
-        let mut kept = vec![channel.as_raw_fd(), events.as_raw_fd()];
+        let mut kept: Vec<_> = channel.descriptors().chain([events.as_raw_fd()]).collect();
         kept.extend(child.descriptors());
         kept.extend(maxwell.iter().chain(self.runner.socket()).map(AsRawFd::as_raw_fd));
         kept.extend(signal_probe.iter().map(AsRawFd::as_raw_fd));
@@ -351,9 +351,11 @@ impl Supervisor {
     }
 
     /// Returns the command's live PIDs, including those that left its cgroup.
+    ///
+    /// Parents come first: an exec server must get SIGTERM before its command can exit on it.
     fn live_pids(&self) -> Vec<Pid> {
         let mut seen = BTreeSet::from_iter(self.sandbox_pids.iter().copied());
-        let pids = self.tree.pids().into_iter().chain(descendants());
+        let pids = descendants().chain(self.tree.pids());
         pids.filter(|&pid| seen.insert(pid) && is_alive(pid)).collect()
     }
 

@@ -165,19 +165,23 @@ pub(crate) fn stop_receiving(socket: &OwnedFd) {
     unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RD) };
 }
 
-/// Receives a one-byte packet and returns its descriptors, or `None` if the peer has disconnected.
-pub(crate) fn receive_descriptors(socket: &OwnedFd) -> Option<Vec<OwnedFd>> {
-    let (mut byte, mut control) = (0_u8, [0_u64; 8]);
-    let mut data = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
+/// Appends a packet of up to `size` bytes to `buffer` and returns its descriptors, at most 68.
+/// Returns `None` if the peer has disconnected.
+pub(crate) fn receive(socket: &OwnedFd, buffer: &mut Vec<u8>, size: usize) -> Option<Vec<OwnedFd>> {
+    buffer.reserve(size);
+    let (spare, mut control) = (buffer.spare_capacity_mut().as_mut_ptr().cast(), [0_u64; 36]);
+    let mut data = libc::iovec { iov_base: spare, iov_len: size };
     // SAFETY: the header points to live, aligned buffers of the stated sizes, and the kernel writes
-    // a well-formed control message or none.
+    // `length` bytes, and a well-formed control message or none.
     unsafe {
         let mut header: libc::msghdr = zeroed();
         (header.msg_iov, header.msg_iovlen) = (&raw mut data, 1);
-        (header.msg_control, header.msg_controllen) = (control.as_mut_ptr().cast(), 64);
-        if libc::recvmsg(socket.as_raw_fd(), &mut header, libc::MSG_CMSG_CLOEXEC) <= 0 {
+        (header.msg_control, header.msg_controllen) = (control.as_mut_ptr().cast(), 36 * 8);
+        let length = libc::recvmsg(socket.as_raw_fd(), &mut header, libc::MSG_CMSG_CLOEXEC);
+        if length <= 0 {
             return None;
         }
+        buffer.set_len(buffer.len() + length.unsigned_abs());
         let message = libc::CMSG_FIRSTHDR(&header);
         if message.is_null() {
             return Some(Vec::new());

@@ -77,7 +77,7 @@ pub(crate) fn run(socket: OwnedFd) -> io::Result<()> {
         }
     };
     drop((probe, maxwell));
-    let _ = release_files(&[channel.as_raw_fd(), queries.as_raw_fd()]);
+    let _ = release_files(&channel.descriptors().chain([queries.as_raw_fd()]).collect::<Vec<_>>());
     lower_oom_score();
     sys::join_process_group(settings.process_group);
     let mut number = [0];

@@ -40,6 +40,8 @@ class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
     cpu_ns: int = 0
     model_calls: int = 0
     model_cost_microusd: int = 0
+    gpu_uj: int = 0
+    """The portion of `energy_uj` that GPUs used."""
 
     def add(self, values: Iterable[int]) -> None:
         """Adds one value to each counter, in field order."""

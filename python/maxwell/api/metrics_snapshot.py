@@ -47,6 +47,9 @@ class MetricsSnapshot(msgspec.Struct, frozen=True, kw_only=True, tag="measured")
     commits: CommitMetrics
     accounts: list[AccountMetrics]
     processes: list[Process]
+    gpu_uj: int = 0
+    """The portion of the processes' energy that GPUs used."""
     paused: int = 0
+    paused_by_user: int = 0
     succeeded: int = 0
     """Number of processes that exited with code 0."""

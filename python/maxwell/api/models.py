@@ -13,6 +13,8 @@ from msgspec.structs import force_setattr
 
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_causes import Cause, cause_of_old_record
+from maxwell.records.gpu_bill import GpuBill
+from maxwell.records.heat_view import HeatView
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
@@ -84,6 +86,16 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Indexes of the first 1,000 jobs that failed."""
 
 
+class PublishedPort(msgspec.Struct, frozen=True):
+    """A TCP port that the job's node forwards into its sandbox."""
+
+    port: int
+    """The port inside the sandbox."""
+    host_port: int
+    host: str = "127.0.0.1"
+    """The listening address on the node that runs the job."""
+
+
 class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The current or final status of a process."""
 
@@ -142,7 +154,9 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""
     paused: bool = False
-    """Whether the process is paused until `maxwell fund`. Its `state` is then `broke`."""
+    """Whether the process is paused, for any reason. Its `state` is then `broke` or `pending`."""
+    paused_by_user: bool = False
+    """Whether the pause lasts until `maxwell resume`. Other pauses end with `maxwell fund`."""
     pause_reserve_credits: int = 0
     """The balance at which the process pauses; 0 if it does not pause."""
     limit_reached: bool = False
@@ -158,6 +172,14 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """`running`, `suspended` (paused on disk) or `held` (on disk while it is being moved)."""
     checkpoint_bytes: int = 0
     """The size of a suspended VM on disk."""
+    ports: tuple[PublishedPort, ...] = ()
+    """The published ports; empty until the process starts."""
+    gpu: GpuBill | None = None
+    """The cards' part of the bill for this attempt."""
+    gpus_awaited: int = 0
+    """The number of cards that the process is queued for."""
+    gpus: tuple[str, ...] = ()
+    """The UUIDs of the assigned cards; empty until the process starts."""
     directory_id: str = ""
     """Identifies the uploaded working directory, from which results can be downloaded."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
@@ -166,6 +188,11 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     def __post_init__(self) -> None:
         if self.outcome is not None and self.cause is None:
             force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
+
+    @property
+    def awaits_gpus(self) -> bool:
+        """Whether the process is queued for cards."""
+        return self.gpus_awaited > 0
 
 
 class Submitted(msgspec.Struct, kw_only=True, frozen=True):
@@ -298,6 +325,17 @@ class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fiel
     reason: str = "requested by the user"
 
 
+class Gpu(msgspec.Struct, kw_only=True, frozen=True):
+    """One of a node's cards."""
+
+    uuid: str
+    name: str
+    state: str
+    """`free`, `assigned` to one of the node's jobs, `busy` outside the node, or `unusable`."""
+    reason: str = ""
+    """Why the card is busy or unusable."""
+
+
 class Node(msgspec.Struct, kw_only=True, frozen=True):
     """The status of a node."""
 
@@ -326,6 +364,8 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """Path of the state directory."""
     temperature_mc: int | None = None
     """Temperature in millidegrees Celsius; None without a valid sensor reading."""
+    heat: HeatView | None = None
+    """The state of thermal control; None without `[heat]`."""
     vm_progress: str = ""
     """The current step while the node prepares a VM image or template; otherwise empty."""
     scheduler: str = "freezer"
@@ -334,6 +374,12 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """Linux's reason, if it has ejected the kernel scheduler and the freezer has taken over."""
     scheduler_ejections: int = 0
     """How often Linux has ejected the kernel scheduler since the daemon started."""
+    gpus: tuple[Gpu, ...] = ()
+
+    @property
+    def usable_gpus(self) -> int:
+        """The number of cards that the node can assign."""
+        return sum(card.state != "unusable" for card in self.gpus)
 
 
 class VmSupport(msgspec.Struct, kw_only=True, frozen=True):
@@ -407,7 +453,7 @@ class Sample(msgspec.Struct, kw_only=True, frozen=True):
     """Total power of all nodes that are up; set only in a cluster."""
 
 
-What: TypeAlias = Literal["submitted", "started", "ended", "restarted"]
+What: TypeAlias = Literal["submitted", "started", "ended", "restarted", "paused", "resumed"]
 """The kinds of process lifecycle event."""
 
 

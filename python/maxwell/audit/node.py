@@ -199,7 +199,8 @@ def _add_segment(state: AuditState, read: SegmentResult) -> None:
             read.first_snapshot.check_follows(state.snapshot)
         state.snapshot = read.last_snapshot
     counts = [
-        b and MintSnapshot(b.minted, b.t_ns) for b in (read.first_snapshot, read.last_snapshot)
+        b and MintSnapshot(b.minted, b.t_ns, b.gpu_minted)
+        for b in (read.first_snapshot, read.last_snapshot)
     ]
     what = f"segment {segment_name(read.number)}"
     state.supply.adopt(read.adopted_credits)

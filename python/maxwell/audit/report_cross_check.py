@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from maxwell.errors import BadReceipt, MaxwellError
-from maxwell.receipts.fields import COMPONENTS, REPLIES
+from maxwell.receipts.fields import COMPONENTS, GPU, REPLIES
 from maxwell.receipts.statements import CREDIT_KEYS
+from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.report_json import report_from_json
 from maxwell.units import NS_PER_S
@@ -76,6 +79,15 @@ def signed_replies(receipt: Receipt) -> ReplyRecord | None:
     if REPLIES.key not in receipt.figures:
         return None
     return ReplyRecord(**{f.name: receipt.value(REPLIES.key, f.key) for f in REPLIES.fields})
+
+
+def signed_gpu(receipt: Receipt) -> GpuBill | None:
+    """Returns the GPU bill in a receipt, if it has one."""
+    if (values := receipt.figures.get(GPU.key)) is None:
+        return None
+    return msgspec.convert(
+        {f.name.removeprefix("gpu_"): values[f.key] for f in GPU.fields}, GpuBill
+    )
 
 
 class ReceiptIndex:
@@ -172,6 +184,7 @@ def _check_process(process: ProcessRecord, accounts: ReceiptIndex) -> None:
         ("module_digest", process.module_digest, digest),
         ("outcome", ending, last.ending),
         ("replies", process.replies, signed_replies(last)),
+        ("gpu", process.gpu, signed_gpu(last)),
         (
             "memory_byte_ns",
             process.memory_byte_ns // NS_PER_S,

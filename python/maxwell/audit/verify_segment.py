@@ -59,6 +59,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
     """Burned credits that no receipt accounts for."""
     calls: int
     """Credits that accounts paid directly to the commons for model calls, outside receipts."""
+    gpu_minted: int = 0
 
     def check_follows(self, before: LedgerSnapshot) -> None:
         """Checks that credits were conserved since an earlier snapshot.
@@ -72,6 +73,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
             )
         for name, previous, actual in (
             ("minted credits", before.minted, self.minted),
+            ("credits minted for GPUs", before.gpu_minted, self.gpu_minted),
             ("direct payments by accounts", before.calls, self.calls),
         ):
             if actual < previous:
@@ -275,6 +277,7 @@ class SegmentVerifier(Verifier):
             books = _check_ledger_totals(
                 batch_state.books, result.end.sums, state.chains, batch.t_ns, what
             )
+            books = msgspec.structs.replace(books, gpu_minted=batch_state.gpu_minted)
             if result.last_snapshot is not None:
                 books.check_follows(result.last_snapshot)
             result.first_snapshot, result.last_snapshot = result.first_snapshot or books, books

@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import gc
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.version import __version__
@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # Prepared in advance: a tight limit can leave no room to import the usual error reporting.
     hint = limit_hint()
     try:
-        return _run(argv)
+        return _run(argv, is_program=arguments is None)
     except Exception as error:
         if hint is None:
             raise
@@ -55,11 +55,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return EXIT_INTERNAL
 
 
-def _run(argv: list[str]) -> int:
+def _run(argv: list[str], *, is_program: bool) -> int:
     try:
-        from maxwell.cli.app import run_command_line
-        from maxwell.util.reset_signals import reset_inherited_signals
+        from maxwell.util.startup_imports import startup_imports
+
+        with startup_imports() if is_program else nullcontext():
+            from maxwell.cli.app import run_command_line
+            from maxwell.util.reset_signals import reset_inherited_signals
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     reset_inherited_signals()
-    return run_command_line(argv)
+    return run_command_line(argv, is_program=is_program)

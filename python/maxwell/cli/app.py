@@ -65,10 +65,14 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
         "calls": Subcommand("maxwell.cli.commands.calls", "List the model calls of a process."),
+        "cp": Subcommand("maxwell.cli.commands.cp", "Copy files to or from a running job."),
         "why": Subcommand(
             "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
         ),
+        "exec": Subcommand("maxwell.cli.commands.exec", "Run a command inside a running job."),
         "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
+        "pause": Subcommand("maxwell.cli.commands.pause", "Pause jobs."),
+        "resume": Subcommand("maxwell.cli.commands.resume", "Resume paused jobs."),
         "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
         "recover": Subcommand(
             "maxwell.cli.commands.recover", "Recover the files that a VM could not copy back."
@@ -184,7 +188,8 @@ SUBCOMMAND_HINTS: Final = {
     "stop": "use `maxwell kill NAME` to stop a process, or Ctrl-C or SIGTERM to stop a run",
     "rm": "use `maxwell kill NAME` to stop a process, or `rm -r runs/DIR` to delete a run",
     "start": "use `maxwell up` to start a node, or `maxwell submit` to start a process",
-    "exec": "use `maxwell submit --wait -- COMMAND` to run a command on a node",
+    "unpause": "use `maxwell resume NAME` to resume a paused job",
+    "port": "use `maxwell ps` to list the published ports",
     "attach": "use `maxwell logs -f NAME` to follow a process's output",
     "inspect": "use `maxwell why NAME` for a summary, or `maxwell ps --json` for all metrics",
 }
@@ -285,9 +290,10 @@ def program(context: click.Context) -> None:
         click.echo(context.get_help())
 
 
-def run_command_line(arguments: Sequence[str]) -> int:
+def run_command_line(arguments: Sequence[str], *, is_program: bool = False) -> int:
     """Runs a command line and turns every failure into a message and an exit code."""
     settings = Settings.from_environment()
+    settings.is_program = is_program
     configure_encoding(arguments)
     try:
         code: object = program.main(
@@ -307,10 +313,28 @@ def run_command_line(arguments: Sequence[str]) -> int:
     except click.ClickException as error:
         return _report_usage_error(error, arguments)
     except MaxwellError as error:
-        return _report_error(error, settings)
+        subcommand = _subcommand_of(arguments)
+        _mention_standalone_runs(error, subcommand)
+        status = _report_error(error, settings)
+        # A script would take a low status of `exec` for its command's answer.
+        return EXIT_INTERNAL if subcommand == "exec" and error.code != "MX1019" else status
     except Exception as error:
         return _report_resource_error(error, settings) or _report_bug(error, settings)
     return code if isinstance(code, int) else 0
+
+
+def _subcommand_of(arguments: Sequence[str]) -> str:
+    return next((word for word in arguments if word in SUBCOMMANDS), "")
+
+
+def _mention_standalone_runs(error: MaxwellError, subcommand: str) -> None:
+    """Extends the hint for a missing job or node, in case `maxwell run` started the job."""
+    is_unknown_job = error.code == "MX2002" and error.message.endswith("' not found")
+    if subcommand in ("exec", "cp", "pause", "resume") and (
+        is_unknown_job or error.code == "MX2001"
+    ):
+        note = f"`maxwell {subcommand}` needs a job from `maxwell submit`, not from `maxwell run`"
+        error.hint = f"{note}; {error.hint}" if error.hint else note
 
 
 def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -> int:
@@ -324,7 +348,7 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
     message = message.rstrip(".")
     hint = getattr(error, "hint", None)
     if hint is None:
-        subcommand = next((word for word in arguments if word in SUBCOMMANDS), "")
+        subcommand = _subcommand_of(arguments)
         hint = f"run `{' '.join(filter(None, ('maxwell', subcommand, '--help')))}` for usage"
     print_error(message[:1].lower() + message[1:], str(hint), code="MX1019")
     return EXIT_USAGE

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 import msgspec
-from click.shell_completion import CompletionItem
 
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from click.shell_completion import CompletionItem
 
     from maxwell.api.models import Process
     from maxwell.client.sync import SyncNode, SyncProcess
@@ -31,6 +32,8 @@ def complete_node_process(
     context: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
     """Completes process names, including exited ones for the commands that accept them."""
+    from click.shell_completion import CompletionItem
+
     del param
     try:
         with connect(context.params.get("node")) as node:

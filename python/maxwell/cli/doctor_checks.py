@@ -8,6 +8,7 @@ import platform
 import resource
 import shutil
 import time
+from collections import Counter
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
 
     from maxwell.energy.calibrate import Calibration
 
-Status = Literal["ok", "note", "warning", "failed"]
+Status = Literal["ok", "note", "warning", "failed", "skipped", "incomplete"]
+"""The last two occur only with `--hardware`."""
 
 OPEN_FILES_MIN: Final = 1_024
 """File descriptors needed for the pipes and files of 256 processes."""
@@ -52,6 +54,12 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
     hint: str | None = None
 
 
+def encode_report(checks: list[Check]) -> bytes:
+    """Returns the output of `maxwell doctor --json`."""
+    data = msgspec.json.encode({"schema": "maxwell.doctor/1", "checks": checks})
+    return msgspec.json.format(data, indent=2) + b"\n"
+
+
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
     """Runs all checks in display order."""
     from maxwell.cli.doctor_run_checks import check_cell, check_command
@@ -66,6 +74,7 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
         lambda: check_rapl(paths),
         lambda: check_hwmon(paths),
         lambda: check_temperature(paths),
+        check_gpu,
         check_model,
         lambda: check_kvm(Path("/dev/kvm")),
         lambda: check_clock(paths),
@@ -119,6 +128,7 @@ def check_cores() -> Check:
 def check_rapl(host: HostPaths) -> Check:
     """Checks that RAPL energy counters are readable and advancing."""
     from maxwell.energy.sources.rapl import STUCK_TIMEOUT_NS, RaplSource
+    from maxwell.energy.sources.rapl_zones import expected_zones
     from maxwell.errors import EnergyError
 
     try:
@@ -129,17 +139,27 @@ def check_rapl(host: HostPaths) -> Check:
         time.sleep(2 * STUCK_TIMEOUT_NS / 1e9)
         reading = source.read()
         detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
+        # Many virtual machines have counters that all stand still.
+        is_absent = (
+            reading.energy_uj is None
+            and len(source.faults) == len(source.zones)
+            and all(gap.endswith(": still") for gap in reading.gaps)
+        )
+        if not is_absent:
+            detail = "; ".join([detail, *source.faults])
         if reading.energy_uj is None:
-            hint = f"no valid reading, so energy is modelled: {reading.gaps[0]}"
-            return Check(name="RAPL", status="note", detail=detail, hint=hint)
-        return Check(name="RAPL", status="ok", detail=detail)
+            hint = f"no valid reading, so energy is modelled: {', '.join(reading.gaps)}"
+            status = "warning" if source.faults and not is_absent else "note"
+            return Check(name="RAPL", status=status, detail=detail, hint=hint)
+        return Check(name="RAPL", status="warning" if source.faults else "ok", detail=detail)
     directory = host.powercap
     hidden = [entry for entry in _entries(directory) if entry.name.startswith("intel-rapl")]
     if hidden:
+        zones = ", ".join(zone.domain for zone in expected_zones(host))
         return Check(
             name="RAPL",
             status="note",
-            detail=f"present but not readable: {directory}",
+            detail=f"present but not readable: {zones or directory}",
             hint="run as root to read the counters; otherwise energy is modelled",
         )
     return Check(
@@ -172,9 +192,29 @@ def check_temperature(host: HostPaths) -> Check:
     sensor = processor_thermometer(host.sysfs / "class")
     t_c = sensor()
     if math.isfinite(t_c):
-        return Check(name="temperature", status="ok", detail=f"{t_c:.0f} °C, {sensor.name}")
+        limit = f", limit {sensor.limit_c:.0f} °C" if sensor.limit_c else ""
+        detail = f"{t_c:.0f} °C, {sensor.name}{limit}"
+        return Check(name="temperature", status="ok", detail=detail, hint=sensor.warning())
+    if sensor.ignored:
+        return Check(name="temperature", status="warning", detail=sensor.warning() or "")
     detail = "no sensor (common in virtual machines); use `--heat simulated`"
     return Check(name="temperature", status="note", detail=detail)
+
+
+def check_gpu() -> Check:
+    """Lists the NVIDIA cards that `--gpus` can assign, and the reasons why others are unusable."""
+    from maxwell.gpu.monitor import read_inventory
+
+    found = read_inventory()
+    counts = Counter(card.name for card in found.usable)
+    parts = [f"{count} × {name}" for name, count in counts.items()]
+    if found.driver_version:
+        parts.append(f"driver {found.driver_version}")
+    detail = "; ".join([*parts, *found.problems])
+    if found.absence in {"no_library", "no_cards", "hidden"}:
+        return Check(name="GPU", status="note", detail=detail)
+    hint = "test the cards' meters with `maxwell doctor --hardware`" if counts else None
+    return Check(name="GPU", status="warning" if found.problems else "ok", detail=detail, hint=hint)
 
 
 def check_model() -> Check:
@@ -230,7 +270,7 @@ def check_kvm(device: Path) -> Check:
         detail = "not found; VMs use emulation"
     elif os.access(device, os.R_OK | os.W_OK):
         # Access is not sufficient: some hosts create a vCPU, but every guest hangs.
-        detail = f"{device} is accessible but untested by this check"
+        detail = f"{device} is accessible but untested; `maxwell doctor --hardware` tests it"
     else:
         detail = f"{device} is not accessible; VMs use emulation"
         return Check(name="KVM", status="note", detail=detail, hint="join the `kvm` group")

@@ -47,27 +47,30 @@ def _check_run(name: str, arguments: Sequence[str], success: str) -> Check:
     else:
         if code == 0 and out.strip().endswith(_GREETING):
             return Check(name=name, status="ok", detail=success)
-        cause, hint = _explain(code, err)
+        cause, hint = explain_failure(code, err)
     if hint is None or "`maxwell doctor`" in hint:
         hint = with_limit_hint(f"run `maxwell run {' '.join(arguments)}` to reproduce the failure")
     return Check(name=name, status="failed", detail=cause, hint=hint)
 
 
-def _run(arguments: Sequence[str], directory: Path) -> tuple[int | None, str, str]:
-    """Returns a run's exit code (None after a timeout), standard output and standard error."""
-    # The run's signing key and compiled code are removed with the directory.
-    environ = child_environment() | {
+def run_environment(directory: Path) -> dict[str, str]:
+    """Returns an environment that keeps a run's signing key and compiled code in `directory`."""
+    return child_environment() | {
         CACHE_VARIABLE: str(directory / "cache"),
         "MAXWELL_DATA_DIR": str(directory / "data"),
         "NO_COLOR": "1",
     }
+
+
+def _run(arguments: Sequence[str], directory: Path) -> tuple[int | None, str, str]:
+    """Returns a run's exit code (None after a timeout), standard output and standard error."""
     # Unlike pipes, files cannot be held open by a stuck descendant.
     paths = directory / "stdout", directory / "stderr"
     with paths[0].open("wb") as out, paths[1].open("wb") as err:
         child = subprocess.Popen(  # noqa: S603 - our own interpreter and module
             [sys.executable, "-m", "maxwell", "run", *arguments],
             cwd=directory,
-            env=environ,
+            env=run_environment(directory),
             stdin=subprocess.DEVNULL,
             stdout=out,
             stderr=err,
@@ -82,7 +85,7 @@ def _run(arguments: Sequence[str], directory: Path) -> tuple[int | None, str, st
     return code, paths[0].read_text("utf-8", "replace"), paths[1].read_text("utf-8", "replace")
 
 
-def _explain(code: int | None, stderr: str) -> tuple[str, str | None]:
+def explain_failure(code: int | None, stderr: str) -> tuple[str, str | None]:
     """Extracts the cause and the hint from the diagnostics of a failed run."""
     if code is None:
         return f"`maxwell run` did not finish within {RUN_TIMEOUT_S} s", None

@@ -105,6 +105,7 @@ def run_and_show(
                 on_start=start,
                 on_progress=observer.on_progress,
                 on_warning=LiveWarnings().print,
+                on_notice=None if settings.quiet else observer.on_notice,
             )
             observer.on_end(report.record)
             if exported is not None:

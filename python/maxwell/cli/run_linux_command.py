@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, cast
 
 import click
 
 from maxwell.cli.options.job import check_flags, files_to_mask, read_variables
+from maxwell.cli.run_terminal import explicit_line_endings, reset_screen
 from maxwell.cli.ui.console import print_note
 from maxwell.config.job_options import options_of
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
@@ -44,6 +45,10 @@ def run_command_target(context: click.Context, settings: Settings) -> int:
     options = cast("dict[str, object]", context.params)
     argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
     confined = _describe_sandbox(options) if is_enabled(options, "confine") else ""
+    if options["tty"] and not (options["image"] or options["name"]):
+        from maxwell.config.schema import ENTRY_POINT
+
+        options = {**options, "name": "shell" if argv == ENTRY_POINT else None}
     return _run(options, settings, argv, confined=confined)
 
 
@@ -86,6 +91,8 @@ def _run(
     check_flags("run", options, is_command=True)
     if options["cores"] is not None and options["cells"] is not None:
         raise click.UsageError("--cores and --cells are mutually exclusive")
+    from subprocess import DEVNULL
+
     from maxwell.runner.command.launch import Command, run_command
 
     files = cast("tuple[str, ...]", options["env_files"])
@@ -102,6 +109,8 @@ def _run(
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
     if options["erasure_tax"]:
         node["command_erasure_tax"] = True
+    has_terminal = bool(options["tty"]) and requests_vm(options)
+    stdin = DEVNULL if has_terminal and not options["interactive"] else None
     command = Command(
         argv=argv,
         node={key: value for key, value in node.items() if value is not None},
@@ -111,6 +120,7 @@ def _run(
         exposed_variables=tuple(variables),
         masked_files=tuple(files_to_mask(files)),
         out=None if run_dir is None else run_dir.path,
+        has_terminal=has_terminal,
     )
     as_json = bool(options["json"])
 
@@ -120,6 +130,12 @@ def _run(
         if not settings.quiet:
             how = confined or "not confined"
             _print_status(f"{entry.name}: metered by {entry.metered_by}, {how}")
+            if entry.gpus:
+                _print_status(f"{entry.name}: assigned {', '.join(entry.gpus)}")
+            for port, host_port in entry.ports.items():
+                from maxwell.executor.job_listeners import published_text
+
+                _print_status(published_text(entry.name, port, host_port))
             for note in budget_notes(entry.config):
                 _print_status(note)
             for warning in entry.warnings:
@@ -132,20 +148,24 @@ def _run(
             print_note(replaced)
 
     try:
-        # With --json, stdout is reserved for the report.
-        result = run_command(
-            command,
-            streams=(None, 2 if as_json else None, None),
-            on_ready=begin,
-            in_foreground=True,
-            on_start=start,
-            on_progress=_print_status if settings.progress and not settings.quiet else None,
-            on_warning=lambda _, text: _print_status(f"warning: {text}"),
-        )
+        with explicit_line_endings() if has_terminal else nullcontext():
+            # With --json, stdout is reserved for the report.
+            result = run_command(
+                command,
+                streams=(stdin, 2 if as_json else None, None),
+                on_ready=begin,
+                in_foreground=True,
+                on_start=start,
+                on_progress=_print_status if settings.progress and not settings.quiet else None,
+                on_warning=lambda _, text: _print_status(f"warning: {text}"),
+                on_notice=None if settings.quiet else _print_status,
+            )
     except BaseException:
         if run_dir is not None:
             run_dir.remove_unused()
         raise
+    if has_terminal and result.report.record.processes[0].outcome != "finished":
+        reset_screen()
     saved = _show(result.report, settings, run_dir, as_json=as_json)
     if not (saved and result.report.conservation_ok):
         return EXIT_INTERNAL

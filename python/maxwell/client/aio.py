@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import warnings
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -27,9 +28,11 @@ from maxwell.api.models import (
 )
 from maxwell.api.node_address import Address, find_node, unreachable_error
 from maxwell.client import requests
-from maxwell.client.handle import Handle
+from maxwell.client.handle import START_POLL_S, Handle, ignore_warning, published_ports
+from maxwell.client.keepalive import keep_alive
 from maxwell.client.log_decoder import LineDecoder, OutputCollector
 from maxwell.client.submission import Terms, fleet_submission, submission
+from maxwell.client.unsent_data import UnsentData
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -40,10 +43,14 @@ if TYPE_CHECKING:
         AsyncIterator,
         Callable,
         Generator,
+        Mapping,
         Sequence,
     )
+    from contextlib import AbstractAsyncContextManager
     from typing import Self, Unpack
 
+    from maxwell.client.exec_aio import AsyncExec
+    from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
 
@@ -60,15 +67,17 @@ class AsyncNode:
 
     Attributes:
         on_warning: called with each warning about files that were not uploaded or written back.
+            Unless it is set, `copy_in` and `copy_out` use `warnings.warn`.
         missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
             `all peers` if the node has no contact with its cluster.
     """
 
     def __init__(self, address: Address) -> None:
         self.address: Final = address
-        self.on_warning: Callable[[str], None] = lambda text: None
+        self.on_warning: Callable[[str], None] = ignore_warning
         self.missing_nodes = ""
         self._session: aiohttp.ClientSession | None = None
+        self._unsent = UnsentData()
 
     async def __aenter__(self) -> Self:
         return self
@@ -80,7 +89,9 @@ class AsyncNode:
         """Closes open connections. The node keeps running, and later requests reconnect."""
         session, self._session = self._session, None
         if session is not None:
+            self._unsent.discard()
             await session.close()
+            await asyncio.sleep(0)  # The event loop closes aborted sockets in its next iteration.
 
     async def info(self) -> Node:
         """Returns the node's status."""
@@ -173,9 +184,16 @@ class AsyncNode:
         """Revokes a grant by ID or token and refunds its remaining balance."""
         return await self.ask(requests.revoke_grant(grant))
 
-    async def events(self, *, samples: bool = False) -> AsyncIterator[Change | Sample]:
-        """Streams process events indefinitely; `samples` adds metrics once a second."""
-        async with self.opened("GET", requests.events_path(samples=samples)) as response:
+    async def events(
+        self, *, samples: bool = False, pauses: bool = False
+    ) -> AsyncIterator[Change | Sample]:
+        """Streams process events indefinitely.
+
+        `samples` adds metrics once a second, and `pauses` the changes `paused` and `resumed`.
+        """
+        async with self.opened(
+            "GET", requests.events_path(samples=samples, pauses=pauses)
+        ) as response:
             with _translate_errors(self.address):
                 while line := await response.content.readuntil(b"\n"):
                     yield requests.decode_event(line)
@@ -225,12 +243,16 @@ class AsyncNode:
         body: bytes | AsyncIterable[bytes] | None = None,
         *,
         length: int | None = None,
+        silence_max_s: float | None = None,
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
         """Sends a request and yields the streaming response."""
         headers = None if length is None else {"Content-Length": str(length)}
+        timeout = aiohttp.ClientTimeout(
+            sock_connect=STREAM_TIMEOUT.sock_connect, sock_read=silence_max_s
+        )
         with _translate_errors(self.address):
             response = await self._get_session().request(
-                method, self._url(path), data=body, headers=headers, timeout=STREAM_TIMEOUT
+                method, self._url(path), data=body, headers=headers, timeout=timeout
             )
         try:
             if response.status >= requests.ERROR_STATUS_MIN:
@@ -238,6 +260,13 @@ class AsyncNode:
             yield response
         finally:
             response.close()
+
+    async def chunks(self, path: str) -> AsyncGenerator[bytes]:
+        """Yields the response to a GET request as it arrives."""
+        async with self.opened("GET", path) as response:
+            with _translate_errors(self.address):
+                async for data in response.content.iter_any():
+                    yield data
 
     async def _exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
         timeout = STREAM_TIMEOUT if call.is_long_poll else ANSWER
@@ -258,11 +287,16 @@ class AsyncNode:
             elif address.is_remote:
                 from maxwell.client.tls import context_for
 
-                connector = aiohttp.TCPConnector(limit=0, ssl=context_for(address))
+                connector = aiohttp.TCPConnector(
+                    limit=0, ssl=context_for(address), socket_factory=_tcp_socket
+                )
             else:
-                connector = aiohttp.TCPConnector(limit=0)
+                connector = aiohttp.TCPConnector(limit=0, socket_factory=_tcp_socket)
             self._session = aiohttp.ClientSession(
-                connector=connector, headers=address.headers, read_bufsize=LINE_BYTES_MAX
+                connector=connector,
+                headers=address.headers,
+                read_bufsize=LINE_BYTES_MAX,
+                response_class=self._unsent.response_class,
             )
         return self._session
 
@@ -290,6 +324,14 @@ class AsyncProcess(Handle):
     async def kill(self, reason: str | None = None) -> Process:
         """Terminates the process."""
         return await self._node.ask(requests.kill(self.name, reason))
+
+    async def pause(self) -> Process:
+        """Pauses the job until `resume`."""
+        return await self._node.ask(requests.pause(self.name))
+
+    async def resume(self) -> Process:
+        """Lets a job continue after `pause`."""
+        return await self._node.ask(requests.resume(self.name))
 
     async def fund(
         self, energy: str | None = None, *, spend_max: str | None = None, resume: bool = False
@@ -325,7 +367,7 @@ class AsyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        async for data in self._chunks(path):
+        async for data in self._node.chunks(path):
             for line in decoder.feed(data):
                 yield line
         for line in decoder.finish():
@@ -343,7 +385,7 @@ class AsyncProcess(Handle):
         from maxwell.client.call_decoder import CallDecoder
 
         decoder = CallDecoder(on_gap)
-        async for data in self._chunks(requests.calls_path(self.name, follow=follow)):
+        async for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             for call in decoder.feed(data):
                 yield call
 
@@ -355,7 +397,7 @@ class AsyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        async for data in self._chunks(path):
+        async for data in self._node.chunks(path):
             for frame in frames.feed(data):
                 yield frame
 
@@ -369,7 +411,7 @@ class AsyncProcess(Handle):
         writing = None if input is None else asyncio.create_task(self.write(input))
         collected = OutputCollector()
         try:
-            async for data in self._chunks(requests.communicate_path(await self.info())):
+            async for data in self._node.chunks(requests.communicate_path(await self.info())):
                 collected.feed(data)
             await self.wait()
         finally:
@@ -379,6 +421,120 @@ class AsyncProcess(Handle):
                 with suppress(NodeError, asyncio.CancelledError):
                     await writing
         return collected.streams()
+
+    async def exec(
+        self,
+        command: str | Sequence[str],
+        *,
+        input: bytes | str | None = None,  # noqa: A002
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109 - the node enforces it
+        check: bool = False,
+        bytes_max: int = 1 << 30,
+    ) -> ExecResult:
+        """Runs a command in a VM or confined job, at the job's expense. It is never retried.
+
+        Args:
+            command: an argument list, or a string for `/bin/sh -c`.
+            input: the command's standard input.
+            env: variables to add to the job's environment.
+            cwd: the working directory, relative to the job's.
+            timeout: the seconds after which the command is ended, with exit code 124.
+            check: whether a non-zero exit code raises `subprocess.CalledProcessError`.
+            bytes_max: the most output to collect; more ends the command and raises `NodeError`.
+
+        Returns:
+            The command's `exit_code`, `stdout`, `stderr` and `timed_out`.
+        """
+        from maxwell.client.exec_aio import run
+
+        return await run(
+            self._node,
+            self.name,
+            command,
+            input=input,
+            env=env,
+            cwd=cwd,
+            timeout=timeout,
+            check=check,
+            bytes_max=bytes_max,
+        )
+
+    def exec_stream(
+        self,
+        command: str | Sequence[str],
+        *,
+        stdin: bool = False,
+        tty: bool = False,
+        size: tuple[int, int] | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        timeout: float | None = None,
+    ) -> AbstractAsyncContextManager[AsyncExec]:
+        """Starts a command as `exec` does. Leaving the `async with` block ends it.
+
+        Iterate over the command for `(stream, bytes)`, and then read its `exit_code`. It also has
+        `write`, `close_stdin`, `resize` and `signal`. `stdin` keeps its input open, and `tty` gives
+        it a terminal whose `size` is in rows and columns.
+        """
+        from maxwell.client.exec_aio import stream
+
+        return stream(
+            self._node,
+            self.name,
+            command,
+            stdin=stdin,
+            tty=tty,
+            size=size,
+            env=env,
+            cwd=cwd,
+            timeout=timeout,
+        )
+
+    async def read_file(self, path: str | os.PathLike[str], *, bytes_max: int = 1 << 30) -> bytes:
+        """Reads a file in a running VM or confined job; fails if it exceeds `bytes_max`."""
+        from maxwell.client.job_files import read_file
+
+        return await read_file(self.name, path, bytes_max=bytes_max).run_async(self._node)
+
+    async def write_file(
+        self, path: str | os.PathLike[str], data: bytes | str, *, mode: int | None = None
+    ) -> None:
+        """Atomically writes a file in a running job, creating its parent directories."""
+        from maxwell.client.job_files import write_file
+
+        await write_file(self.name, path, data, mode=mode).run_async(self._node)
+
+    async def copy_in(
+        self,
+        source: str | os.PathLike[str],
+        path: str | os.PathLike[str],
+        *,
+        follow_link: bool = False,
+    ) -> None:
+        """Copies a local file or directory to `path` in a running job, as `maxwell cp` does."""
+        from maxwell.client.job_files import copy_in
+
+        await copy_in(self.name, source, path, follow_link=follow_link).run_async(self._node)
+
+    async def copy_out(
+        self,
+        path: str | os.PathLike[str],
+        destination: str | os.PathLike[str],
+        *,
+        follow_link: bool = False,
+    ) -> None:
+        """Copies the file or directory at `path` out of a running job, as `maxwell cp` does."""
+        from maxwell.client.job_files import copy_out
+
+        await copy_out(self.name, path, destination, follow_link=follow_link).run_async(self._node)
+
+    async def ports(self) -> dict[int, int]:
+        """Waits for the job to start, and maps each published port to its node's loopback port."""
+        while (ports := published_ports(await self.info())) is None:  # noqa: ASYNC110
+            await asyncio.sleep(START_POLL_S)
+        return ports
 
     async def download(
         self, directory: str | os.PathLike[str] = ".", *, delete: bool = False
@@ -400,9 +556,9 @@ class AsyncProcess(Handle):
 
         path = requests.directory_path(self.name)
         manifest_path = requests.directory_path(self.name, manifest=True)
-        manifest = b"".join([data async for data in self._chunks(manifest_path)])
+        manifest = b"".join([data async for data in self._node.chunks(manifest_path)])
         with NamedTemporaryFile(prefix="maxwell-results-", suffix=".tar") as archive:
-            async for data in self._chunks(path):
+            async for data in self._node.chunks(path):
                 archive.write(data)
             archive.flush()
             warnings, is_complete = await asyncio.to_thread(
@@ -414,12 +570,6 @@ class AsyncProcess(Handle):
             with suppress(NodeError):
                 async with self._node.opened("DELETE", path):
                     pass
-
-    async def _chunks(self, path: str) -> AsyncIterator[bytes]:
-        async with self._node.opened("GET", path) as response:
-            with _translate_errors(self._node.address):
-                async for data in response.content.iter_any():
-                    yield data
 
 
 def connect(
@@ -436,6 +586,10 @@ def connect(
         grant: a grant to pay with, sent instead of the token; defaults to `MAXWELL_GRANT`.
     """
     return AsyncNode(find_node(node, token=token, grant=grant))
+
+
+def _tcp_socket(address: tuple[int, int, int, str, object]) -> socket.socket:
+    return keep_alive(socket.socket(*address[:3]))
 
 
 async def _reply(response: aiohttp.ClientResponse) -> requests.RawResponse:

@@ -9,6 +9,9 @@ from maxwell.client.requests import returncode
 if TYPE_CHECKING:
     from maxwell.api.models import Process
 
+START_POLL_S: Final = 0.1
+"""Interval between status requests for a job that has not started."""
+
 
 class Handle:
     """A client-side handle for a process on a node.
@@ -29,3 +32,14 @@ class Handle:
     def returncode(self) -> int | None:
         """The exit status, as for `maxwell submit --wait`; None until `wait` returns."""
         return None if self.ending is None else returncode(self.ending)
+
+
+def published_ports(status: Process) -> dict[int, int] | None:
+    """Returns the host port for each published port, or None if the job is about to start."""
+    if status.state == "pending" and not (status.ports or status.paused or status.batch):
+        return None
+    return {published.port: published.host_port for published in status.ports}
+
+
+def ignore_warning(_text: str) -> None:
+    """The default `on_warning` of a client."""

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 ERROR_STATUS_MIN: Final = 400
 """The lowest HTTP error status."""
+_NOT_FOUND: Final = 404
 _BUSY: Final = 503
 _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
@@ -131,6 +132,15 @@ def kill(name: str, reason: str | None = None) -> ApiRequest[Process]:
     return ApiRequest(
         "POST", process_path(name, "/kill"), Process, _json(body), is_idempotent=False
     )
+
+
+def pause(name: str) -> ApiRequest[Process]:
+    """Requests a pause, with no timeout; a VM may first be written to disk."""
+    return ApiRequest("POST", process_path(name, "/pause"), Process, is_long_poll=True)
+
+
+def resume(name: str) -> ApiRequest[Process]:
+    return ApiRequest("POST", process_path(name, "/resume"), Process, is_long_poll=True)
 
 
 def fund(
@@ -231,8 +241,9 @@ def communicate_path(status: Process) -> str:
     return logs_path(status.name, follow=True, all_attempts=status.restart == "on-failure", pid=pid)
 
 
-def events_path(*, samples: bool) -> str:
-    return f"{API}/events" + ("?samples=1" if samples else "")
+def events_path(*, samples: bool, pauses: bool = False) -> str:
+    query = "&".join(f"{key}=1" for key, on in {"samples": samples, "pauses": pauses}.items() if on)
+    return f"{API}/events?{query}" if query else f"{API}/events"
 
 
 _decoders: dict[object, Any] = {}
@@ -289,6 +300,8 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
             return NodeError(f"{address} has too many connections", hint="try again later")
         return _protocol_error(address, f"status {reply.status}", reply)
     raised = _to_exception(error)
+    if reply.status == _NOT_FOUND and raised.code == "MX1001":
+        raised.hint = "the node runs an older version that lacks this feature; upgrade it"
     versions = _version_hint(reply)
     if versions and raised.code in _VERSION_MISMATCH_CODES:
         raised.hint = f"{raised.hint}; {versions}" if raised.hint else versions

@@ -86,6 +86,8 @@ class Terms(TypedDict, total=False):
     """Whether the account automatically refills the process's balance."""
     cores: int | Literal["all"] | None
     """The number of CPU cores that a command bids and pays for; 1 if omitted."""
+    gpus: int | None
+    """The number of whole NVIDIA GPUs that a command waits and pays for."""
     on_broke: Literal["kill", "pause"] | None
     """Whether to kill the job when it runs out of credits, or pause it until it is funded."""
     on_loop: Literal["warn", "pause", "stop", "ignore"] | None
@@ -98,8 +100,10 @@ class Terms(TypedDict, total=False):
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]
     """Hosts that a confined command may connect to."""
+    publish: Sequence[int | str]
+    """Ports of a VM or a confined command to publish on the node, as `[HOST_PORT:]PORT`."""
     model_servers: Sequence[str]
-    """Model servers on the node, as `HOST:PORT`, whose CPU time during calls a command pays for."""
+    """Model servers on the node, as `HOST:PORT`, whose energy during calls a command pays for."""
     tty: bool
     """Whether a command's stdout is a pseudo-terminal, which makes programs flush every line."""
     count: int | None

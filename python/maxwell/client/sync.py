@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import select
 import socket
+import time
 import warnings
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -28,15 +30,19 @@ from maxwell.api.models import (
 )
 from maxwell.api.node_address import Address, find_node, unreachable_error
 from maxwell.client import requests
-from maxwell.client.handle import Handle
+from maxwell.client.handle import START_POLL_S, Handle, ignore_warning, published_ports
+from maxwell.client.keepalive import keep_alive
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     import os
-    from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+    from contextlib import AbstractContextManager
     from ssl import SSLContext
     from typing import Self, Unpack
 
+    from maxwell.client.exec_protocol import ExecResult
+    from maxwell.client.exec_sync import SyncExec
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
@@ -55,6 +61,7 @@ class SyncNode:
     Attributes:
         on_send: called before each file upload, which may be slow.
         on_warning: called with each warning about files that were not uploaded or written back.
+            Unless it is set, `copy_in` and `copy_out` use `warnings.warn`.
         missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
             `all peers` if the node has no contact with its cluster.
     """
@@ -64,7 +71,7 @@ class SyncNode:
         self._idle: list[HTTPConnection] = []
         self._tls_context: SSLContext | None = None
         self.on_send: Callable[[UploadFile], None] = lambda content: None
-        self.on_warning: Callable[[str], None] = lambda text: None
+        self.on_warning: Callable[[str], None] = ignore_warning
         self.missing_nodes = ""
 
     def __enter__(self) -> Self:
@@ -172,9 +179,12 @@ class SyncNode:
         """Revokes a grant by ID or token and refunds its remaining balance."""
         return self.ask(requests.revoke_grant(grant))
 
-    def events(self, *, samples: bool = False) -> Iterator[Change | Sample]:
-        """Streams process events indefinitely; `samples` adds metrics once a second."""
-        with self.opened("GET", requests.events_path(samples=samples)) as response:
+    def events(self, *, samples: bool = False, pauses: bool = False) -> Iterator[Change | Sample]:
+        """Streams process events indefinitely.
+
+        `samples` adds metrics once a second, and `pauses` the changes `paused` and `resumed`.
+        """
+        with self.opened("GET", requests.events_path(samples=samples, pauses=pauses)) as response:
             for line in _read_chunks(self.address, response.readline):
                 yield requests.decode_event(line)
 
@@ -218,20 +228,29 @@ class SyncNode:
         body: Iterable[bytes] | None = None,
         *,
         length: int | None = None,
+        silence_max_s: float | None = None,
     ) -> Generator[HTTPResponse]:
         """Sends a request on a dedicated connection and yields the streaming response."""
-        connection = self._connect(None)
+        connection = self._connect(silence_max_s)
         headers = {} if length is None else {"Content-Length": str(length)}
-        with _translate_errors(self.address):
-            connection.request(method, path, body, headers | self.address.headers)
-            response = connection.getresponse()
-        try:
-            if response.status >= requests.ERROR_STATUS_MIN:
-                raise requests.decode_error(self.address, _reply(response))
-            yield response
-        finally:
-            response.close()
-            connection.close()
+        with closing(connection):
+            with _translate_errors(self.address, silence_max_s):
+                if method == "PUT" and isinstance(body, Iterator):
+                    from maxwell.client.early_response import put
+
+                    response = put(connection, path, body, headers | self.address.headers)
+                else:
+                    connection.request(method, path, body, headers | self.address.headers)
+                    response = connection.getresponse()
+            with response:
+                if response.status >= requests.ERROR_STATUS_MIN:
+                    raise requests.decode_error(self.address, _reply(response))
+                yield response
+
+    def chunks(self, path: str) -> Generator[bytes]:
+        """Yields the response to a GET request as it arrives."""
+        with self.opened("GET", path) as response:
+            yield from _read_chunks(self.address, lambda: response.read1(_READ_BYTES))
 
     def _exchange(self, call: requests.ApiRequest[T]) -> requests.RawResponse:
         connection = self._idle.pop() if self._idle else self._connect(RESPONSE_TIMEOUT_S)
@@ -243,7 +262,7 @@ class SyncNode:
         headers = {"Content-Type": "application/json"} if call.body else {}
         headers |= self.address.headers
         try:
-            with _translate_errors(self.address):
+            with _translate_errors(self.address, connection.sock.gettimeout()):
                 connection.request(call.method, call.path, call.body or None, headers)
                 reply = _reply(connection.getresponse())
         except BaseException:
@@ -266,6 +285,8 @@ class SyncNode:
                 connection.sock.connect(address.socket)
             else:
                 connection.connect()
+                assert connection.sock is not None
+                keep_alive(connection.sock)
         except OSError as error:
             connection.close()
             raise unreachable_error(address, error.strerror or str(error)) from error
@@ -292,7 +313,7 @@ class SyncNode:
             connection.close()
             raise unreachable_error(address, error.strerror or str(error)) from error
         assert connection.sock is not None
-        connection.sock.settimeout(timeout_s)
+        keep_alive(connection.sock).settimeout(timeout_s)
         return connection
 
 
@@ -316,6 +337,14 @@ class SyncProcess(Handle):
     def kill(self, reason: str | None = None) -> Process:
         """Terminates the process."""
         return self._node.ask(requests.kill(self.name, reason))
+
+    def pause(self) -> Process:
+        """Pauses the job until `resume`."""
+        return self._node.ask(requests.pause(self.name))
+
+    def resume(self) -> Process:
+        """Lets a job continue after `pause`."""
+        return self._node.ask(requests.resume(self.name))
 
     def fund(
         self, energy: str | None = None, *, spend_max: str | None = None, resume: bool = False
@@ -351,7 +380,7 @@ class SyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        for data in self._chunks(path):
+        for data in self._node.chunks(path):
             yield from decoder.feed(data)
         yield from decoder.finish()
 
@@ -367,7 +396,7 @@ class SyncProcess(Handle):
         from maxwell.client.call_decoder import CallDecoder
 
         decoder = CallDecoder(on_gap)
-        for data in self._chunks(requests.calls_path(self.name, follow=follow)):
+        for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             yield from decoder.feed(data)
 
     def output(
@@ -380,7 +409,7 @@ class SyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        for data in self._chunks(path):
+        for data in self._node.chunks(path):
             yield from frames.feed(data)
 
     def write(self, data: bytes | Iterable[bytes]) -> None:
@@ -398,13 +427,127 @@ class SyncProcess(Handle):
         with ThreadPoolExecutor(1) as executor:
             writing = None if input is None else executor.submit(self.write, input)
             collected = OutputCollector()
-            for data in self._chunks(requests.communicate_path(self.info())):
+            for data in self._node.chunks(requests.communicate_path(self.info())):
                 collected.feed(data)
             self.wait()
             with suppress(NodeError):  # The process may exit before reading all input.
                 if writing is not None:
                     writing.result()
         return collected.streams()
+
+    def exec(
+        self,
+        command: str | Sequence[str],
+        *,
+        input: bytes | str | None = None,  # noqa: A002
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        timeout: float | None = None,
+        check: bool = False,
+        bytes_max: int = 1 << 30,
+    ) -> ExecResult:
+        """Runs a command in a VM or confined job, at the job's expense. It is never retried.
+
+        Args:
+            command: an argument list, or a string for `/bin/sh -c`.
+            input: the command's standard input.
+            env: variables to add to the job's environment.
+            cwd: the working directory, relative to the job's.
+            timeout: the seconds after which the command is ended, with exit code 124.
+            check: whether a non-zero exit code raises `subprocess.CalledProcessError`.
+            bytes_max: the most output to collect; more ends the command and raises `NodeError`.
+
+        Returns:
+            The command's `exit_code`, `stdout`, `stderr` and `timed_out`.
+        """
+        from maxwell.client.exec_sync import run
+
+        return run(
+            self._node,
+            self.name,
+            command,
+            input=input,
+            env=env,
+            cwd=cwd,
+            timeout=timeout,
+            check=check,
+            bytes_max=bytes_max,
+        )
+
+    def exec_stream(
+        self,
+        command: str | Sequence[str],
+        *,
+        stdin: bool = False,
+        tty: bool = False,
+        size: tuple[int, int] | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        timeout: float | None = None,
+    ) -> AbstractContextManager[SyncExec]:
+        """Starts a command as `exec` does. Leaving the `with` block ends it.
+
+        Iterate over the command for `(stream, bytes)`, and then read its `exit_code`. It also has
+        `write`, `close_stdin`, `resize` and `signal`. `stdin` keeps its input open, and `tty` gives
+        it a terminal whose `size` is in rows and columns.
+        """
+        from maxwell.client.exec_sync import stream
+
+        return stream(
+            self._node,
+            self.name,
+            command,
+            stdin=stdin,
+            tty=tty,
+            size=size,
+            env=env,
+            cwd=cwd,
+            timeout=timeout,
+        )
+
+    def read_file(self, path: str | os.PathLike[str], *, bytes_max: int = 1 << 30) -> bytes:
+        """Reads a file in a running VM or confined job; fails if it exceeds `bytes_max`."""
+        from maxwell.client.job_files import read_file
+
+        return read_file(self.name, path, bytes_max=bytes_max).run(self._node)
+
+    def write_file(
+        self, path: str | os.PathLike[str], data: bytes | str, *, mode: int | None = None
+    ) -> None:
+        """Atomically writes a file in a running job, creating its parent directories."""
+        from maxwell.client.job_files import write_file
+
+        write_file(self.name, path, data, mode=mode).run(self._node)
+
+    def copy_in(
+        self,
+        source: str | os.PathLike[str],
+        path: str | os.PathLike[str],
+        *,
+        follow_link: bool = False,
+    ) -> None:
+        """Copies a local file or directory to `path` in a running job, as `maxwell cp` does."""
+        from maxwell.client.job_files import copy_in
+
+        copy_in(self.name, source, path, follow_link=follow_link).run(self._node)
+
+    def copy_out(
+        self,
+        path: str | os.PathLike[str],
+        destination: str | os.PathLike[str],
+        *,
+        follow_link: bool = False,
+    ) -> None:
+        """Copies the file or directory at `path` out of a running job, as `maxwell cp` does."""
+        from maxwell.client.job_files import copy_out
+
+        copy_out(self.name, path, destination, follow_link=follow_link).run(self._node)
+
+    def ports(self) -> dict[int, int]:
+        """Waits for the job to start, and maps each published port to its node's loopback port."""
+        while (ports := published_ports(self.info())) is None:
+            time.sleep(START_POLL_S)
+        return ports
 
     def download(self, directory: str | os.PathLike[str] = ".", *, delete: bool = False) -> None:
         """Writes the files that a remote VM created or changed to a local directory.
@@ -423,9 +566,9 @@ class SyncProcess(Handle):
         from maxwell.client.work_directory import write_results
 
         path = requests.directory_path(self.name)
-        manifest = b"".join(self._chunks(requests.directory_path(self.name, manifest=True)))
+        manifest = b"".join(self._node.chunks(requests.directory_path(self.name, manifest=True)))
         with NamedTemporaryFile(prefix="maxwell-results-", suffix=".tar") as archive:
-            archive.writelines(self._chunks(path))
+            archive.writelines(self._node.chunks(path))
             archive.flush()
             warnings, is_complete = write_results(
                 Path(archive.name), manifest, Path(directory), self.name
@@ -435,10 +578,6 @@ class SyncProcess(Handle):
         if delete and is_complete:
             with suppress(NodeError), self._node.opened("DELETE", path):
                 pass
-
-    def _chunks(self, path: str) -> Iterator[bytes]:
-        with self._node.opened("GET", path) as response:
-            yield from _read_chunks(self._node.address, lambda: response.read1(_READ_BYTES))
 
 
 def connect_sync(
@@ -484,13 +623,12 @@ def _was_closed(connection: socket.socket) -> bool:
 
 
 @contextmanager
-def _translate_errors(address: Address) -> Generator[None]:
+def _translate_errors(address: Address, timeout_s: float | None = None) -> Generator[None]:
     """Converts connection errors to `NodeError`."""
     try:
         yield
     except TimeoutError as error:
-        raise requests.connection_error(
-            address, f"timed out after {RESPONSE_TIMEOUT_S:.0f} s"
-        ) from error
+        after = f" after {timeout_s:.0f} s" if timeout_s and error.errno is None else ""
+        raise requests.connection_error(address, f"timed out{after}") from error
     except (OSError, HTTPException) as error:
         raise requests.connection_error(address, str(error) or type(error).__name__) from error

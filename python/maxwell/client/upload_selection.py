@@ -35,8 +35,8 @@ _DIRECTORY_HINT: Final = (
     "the node"
 )
 _COMMAND_HINT: Final = (
-    "pass `--workdir /remote/path`; the command uses the programs and environment of the node's "
-    "machine"
+    "pass `--workdir /remote/path`, such as /var/lib/maxwell-work on the node image; the command "
+    "uses the programs and environment of the node's machine"
 )
 GRANT_HINT: Final = (
     "a remote grant holder can run only Wasm modules and commands with --vm, without mounted "

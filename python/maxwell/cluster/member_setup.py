@@ -12,10 +12,12 @@ from maxwell.cluster.http.accounts import AccountHandlers
 from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
+from maxwell.cluster.http.job_request_router import JobLocator
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.outages import OutageMiddleware
 from maxwell.cluster.http.peer_endpoints import PeerHandlers
 from maxwell.cluster.http.proxy import ProxyClient, ProxyServer
+from maxwell.cluster.http.running_jobs import RunningJobRouter
 from maxwell.cluster.http.usage import ClusterUsage
 from maxwell.cluster.ledger.replicator import LedgerReplicator
 from maxwell.cluster.member import Member
@@ -55,12 +57,13 @@ def join(
     homes, proxy = HomeNodes(member, engine), ProxyClient(member)
     forwarder = HomeForwarder(member, handlers, homes, proxy, uploads)
     accounts = AccountHandlers(member, engine, homes)
-    operator_app = App(handlers, [*nodes.routes, *forwarder.routes, *accounts.routes])
+    jobs = RunningJobRouter(member, handlers, JobLocator(member, engine), proxy)
+    operator_app = App(handlers, [*nodes.routes, *forwarder.routes, *accounts.routes, *jobs.routes])
     holder_app = App(HolderHandlers(engine, history, logs, uploads, member))
     proxied = ProxyServer(
         member,
         holder_app=GrantAuthMiddleware(holder_app, owner_only=False),
-        operator_app=App(local, forwarder.home_routes),
+        operator_app=App(local, [*forwarder.home_routes, *jobs.proxied_routes]),
     )
     peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads)
     peer_app = App(

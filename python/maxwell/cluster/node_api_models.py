@@ -68,6 +68,9 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     """Whether this is only the last known status, because the cluster is out of reach."""
     accounts_on: str | None = None
     """The node that has taken over this node's accounts."""
+    gpus: int = 0
+    """The number of cards that the node can assign."""
+    free_gpus: int = 0
 
     @classmethod
     def unregistered(cls, name: str) -> ClusterNode:
@@ -95,6 +98,8 @@ class StandaloneNode(msgspec.Struct, kw_only=True, frozen=True):
     state: Literal["up"] = "up"
     is_here: bool = True
     cells: int
+    gpus: int = 0
+    free_gpus: int = 0
     price_ppm: int
     power_mw: int
     jobs: int

@@ -29,6 +29,7 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
         Column(title="power", cells=if_up([watts(node.power_mw) for node in nodes]), rank=1),
         Column(title="headroom", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
         Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
+        *_gpu_columns(nodes),
         Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
         Column(title="version", cells=[node.version or "–" for node in nodes], rank=1),
     ]
@@ -50,10 +51,21 @@ def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:
         Column(title="cores", cells=[f"{node.cells:,}"], rank=3),
         Column(title="price", cells=[price(node.price_ppm)], rank=1),
         Column(title="power", cells=[watts(node.power_mw)], rank=1),
+        *_gpu_columns([node]),
         Column(title="jobs", cells=[f"{node.jobs:,}"], rank=0),
         Column(title="version", cells=[node.version], rank=1),
     ]
     return plain_lines(columns, width)
+
+
+def _gpu_columns(nodes: Sequence[ClusterNode | StandaloneNode]) -> list[Column]:
+    if not any(node.gpus for node in nodes):
+        return []
+    cells = [
+        f"{n.free_gpus}/{n.gpus}" if n.gpus and n.state in ("up", "draining") else "–"
+        for n in nodes
+    ]
+    return [Column(title="free GPUs", cells=cells, rank=1)]
 
 
 def _state(node: ClusterNode) -> str:

@@ -1,4 +1,4 @@
-"""Checks a command's request for CPU cores against the available capacity."""
+"""Checks a command's request for CPU cores and GPUs against the available capacity."""
 
 from __future__ import annotations
 
@@ -18,6 +18,27 @@ def check_cores(process: ProcessConfig, available: int, where: str) -> None:
     """
     if process.cores > available:
         raise _too_many(f"process {process.name!r}", process.cores, available, where)
+
+
+def check_gpus(process: ProcessConfig, usable: int, where: str, causes: str = "") -> None:
+    """Raises MX1006 if a process requests more than `usable` GPUs. `causes` explains the rest."""
+    if process.gpus > usable:
+        raise ConfigError(
+            f"gpus: process {process.name!r} requests {gpus_text(process.gpus)}, but {where} "
+            f"can assign {f'only {usable}' if usable else 'none'}{causes and f': {causes}'}",
+            code="MX1006",
+            hint=f"request at most {usable} with --gpus"
+            if usable
+            else "correct or unset CUDA_VISIBLE_DEVICES"
+            if "CUDA_VISIBLE_DEVICES" in causes
+            else "--gpus needs an NVIDIA card, its driver and Maxwell's `gpu` extra; in a cluster, "
+            "--carry lets a job use another node's cards",
+        )
+
+
+def gpus_text(count: int) -> str:
+    """Returns a number of cards with its noun."""
+    return "1 GPU" if count == 1 else f"{count} GPUs"
 
 
 def standalone_cores(cores: object) -> int | None:

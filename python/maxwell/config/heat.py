@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.schema import SIMULATED, HeatConfig
+from maxwell.config.schema import SIMULATED, TRIP_C_DEFAULT, HeatConfig
 
 if TYPE_CHECKING:
     from maxwell.config.table_reader import Table
 
 AUTO: Final = "auto"
-HEAT_KEYS: Final = ("sensor", "trip", "reference", "inlet", "peak")
+HEAT_KEYS: Final = ("sensor", "trip", "reference", "inlet", "peak", "log_only")
 PEAK_ABOVE_TRIP_C: Final = 10
 PEAK_C_MAX: Final = 150
 TRIP_C_MIN, TRIP_C_MAX = 40, 120
@@ -24,7 +24,7 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
         ConfigError: MX1003 to MX1006.
     """
     table.required("sensor", example='"auto"')
-    trip = table.integer("trip", default=90, minimum=TRIP_C_MIN, maximum=TRIP_C_MAX)
+    trip = table.integer("trip", default=TRIP_C_DEFAULT, minimum=TRIP_C_MIN, maximum=TRIP_C_MAX)
     reference = table.integer("reference", default=trip // 2, minimum=0, maximum=trip - 10)
     inlet = table.integer("inlet", default=min(25, reference), minimum=0, maximum=reference)
     sensor = sensor_path(table.text("sensor", default=AUTO), base_dir)
@@ -42,6 +42,8 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
         reference_c=reference,
         inlet_c=inlet,
         peak_c=peak,
+        log_only=table.boolean("log_only", default=False),
+        is_trip_omitted=not (table.has("trip") or table.has("reference")),
     )
 
 

@@ -24,6 +24,7 @@ ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "pause", "stop", "ignore")
 ON_SPEND_MAX: Final = ("refuse", "pause")
 RETRIES_MAX: Final = 1_000
+GPUS_MAX: Final = 64
 DISK_BYTES_MIN: Final = 16 << 20
 DISK_BYTES_MAX: Final = 1 << 40
 _USER_OR_GROUP: Final = r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}"
@@ -126,6 +127,12 @@ def _patterns(table: Table, key: str) -> tuple[str, ...]:
     return read_exclude(table, key)
 
 
+def _ports(table: Table, key: str) -> object:
+    from maxwell.config.published_ports import read_publish
+
+    return read_publish(table, key)
+
+
 def _user(table: Table, key: str) -> str:
     value = table.raw(key)
     user = str(value) if type(value) is int else table.text(key, default="root")
@@ -192,6 +199,14 @@ JOB_OPTIONS: Final = (
         "cores", schema=2, workload="command", is_grantable=True,
         flag=Flag("--cores", "N|all", LIMITS, "run submit race",
             "Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]"),
+    ),
+    JobOption(
+        "gpus", schema=5, workload="command", excludes="vm",
+        read=lambda table, key: table.integer(key, default=0, minimum=0, maximum=GPUS_MAX),
+        hint="a VM cannot use the host's GPUs; use confine = true instead",
+        flag=Flag("--gpus", "N", LIMITS, "run submit race",
+            "Number of whole NVIDIA GPUs to assign to a command. It waits until they are free, "
+            "and pays for their energy above idle.", values="index"),
     ),
     JobOption(
         "env", schema=1, is_grantable=True,
@@ -272,6 +287,13 @@ JOB_OPTIONS: Final = (
             "ports are 80 and 443.", repeats=True),
     ),
     JobOption(
+        "publish", schema=5, read=_ports, workload="command", requires=("confine", True),
+        is_grantable=True, pins="always",
+        flag=Flag("--publish -p", "[HOST_PORT:]PORT", ISOLATION, "run submit",
+            "Forward a TCP port on the host's 127.0.0.1 to PORT in a VM or a confined command. "
+            "HOST_PORT defaults to PORT, and 0 picks a free one. Short form: -p.", repeats=True),
+    ),
+    JobOption(
         "requests", schema=1, read=_texts, workload="module", pins="always",
         flag=Flag("--request", "NAME", ISOLATION, "submit",
             "Allow a module to use this outbound request rule from the node's configuration.",
@@ -286,8 +308,8 @@ JOB_OPTIONS: Final = (
     JobOption(
         "model_servers", schema=2, read=read_model_servers, workload="command",
         flag=Flag("--model-server", "ADDRESS", MODELS, "run submit race",
-            "Charge a command for the CPU time that this local model server, such as "
-            "localhost:8080, uses during its calls. The server's models then need no tariff.",
+            "Charge a command for the CPU time and GPU energy that this local model server, such "
+            "as localhost:8080, uses during its calls. The server's models then need no tariff.",
             repeats=True),
     ),
     JobOption(
@@ -312,7 +334,7 @@ JOB_OPTIONS: Final = (
         field="funds_uj", is_grantable=True,
         flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit",
             "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, refilled up "
-            "to --energy-max, or up to 10kJ with --spend-max]"),
+            "to --energy-max, or up to 10kJ with --spend-max, or up to 1MJ per GPU]"),
     ),
     JobOption(
         "top_up", schema=1, read=_switch, is_grantable=True,

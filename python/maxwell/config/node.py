@@ -46,6 +46,7 @@ NODE_KEYS: Final = (
     "tenant_memory_max",
     "tenant_disk_max",
     "tenant_hosts",
+    "tenant_ports_max",
     "scheduler",
 )
 SLICE_NS_MIN: Final = 50_000
@@ -142,6 +143,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
             else None
         ),
         tenant_hosts=read_allow_hosts(table, "tenant_hosts"),
+        tenant_ports_max=table.integer("tenant_ports_max", default=0, minimum=0, maximum=1_024),
         scheduler="kernel" if scheduler == "kernel" else "freezer",
     )
 

@@ -19,6 +19,7 @@ from maxwell.config.schema import (
     CONFINED_MEMORY_MAX_BYTES,
     CPU_BUDGET_UJ_DEFAULT,
     ENTRY_POINT,
+    GPU_BUDGET_UJ_DEFAULT,
     MEMORY_MAX_BYTES_DEFAULT,
     VM_MEMORY_LIMIT_BYTES,
     VM_MEMORY_MAX_BYTES,
@@ -168,11 +169,13 @@ def _read_vm(table: Table) -> tuple[bool, str]:
 
 
 def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
-    """Gives a process a default budget if it sets `energy_max` or `spend_max`.
+    """Gives a process a default budget if it sets `energy_max`, `spend_max` or `gpus`.
 
     Call only for a process that sets neither `funds` nor `top_up`.
     """
     budget_uj = config.energy_max_uj
+    if budget_uj is None and config.gpus:
+        budget_uj = config.gpus * GPU_BUDGET_UJ_DEFAULT
     if budget_uj is None and config.spend_max_microusd is not None:
         budget_uj = CPU_BUDGET_UJ_DEFAULT
     if budget_uj is None:

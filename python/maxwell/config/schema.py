@@ -30,6 +30,10 @@ ENTRY_POINT: Final = ("ENTRYPOINT",)
 """The `command` of a VM that runs the entry point of its image."""
 TENANT_MEMORY_MAX_BYTES_DEFAULT: Final = 2 << 30
 """Enough for four VMs with the default memory limit."""
+GPU_FLOAT_UJ: Final = 2_000_000_000
+"""The balance that keeps one card running between two transfers: about three seconds at 700 W."""
+GPU_BUDGET_UJ_DEFAULT: Final = 1_000_000_000_000
+"""The default budget for each of a job's cards: 1 MJ, about 40 minutes at 400 W."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
 """10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
@@ -95,6 +99,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The same for `disk_max`. None allows a default disk for each VM that fits in memory."""
     tenant_hosts: tuple[str, ...] = ()
     """The hosts that remote grant holders may list in `allow_hosts`."""
+    tenant_ports_max: int = 0
+    """Limit on the ports that the VMs of one grant's remote holders publish."""
     scheduler: SchedulerName = "freezer"
     """Whether cells freeze and thaw commands, or a sched_ext program schedules them."""
 
@@ -108,6 +114,8 @@ def tenant_disk_bytes(node: NodeConfig) -> int:
 
 SIMULATED: Final = "simulated"
 """Sensor name that selects a thermal model driven by the node's metered power."""
+TRIP_C_DEFAULT: Final = 90
+"""The temperature limit of a sensor that reports none."""
 
 
 class HeatConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,13 +123,28 @@ class HeatConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     sensor: str
     """`auto`, `simulated`, a file, or a directory laid out like those in `/sys/class`."""
-    trip_c: int = 90
-    """Temperature limit that the thermal guard enforces."""
-    reference_c: int = 45
+    trip_c: int = 0
+    """Temperature limit. If omitted, it reads as 90, and each sensor's own limit applies."""
+    reference_c: int = TRIP_C_DEFAULT // 2
     """Temperature at which relative heat is zero."""
     inlet_c: int = 25
     peak_c: int = 100
     """Simulated steady-state temperature at full power."""
+    log_only: bool = False
+    """Whether decisions are logged instead of applied."""
+    is_trip_omitted: bool = False
+    """Derived from `trip_c`; a field so that it survives serialisation."""
+
+    def __post_init__(self) -> None:
+        if not self.trip_c:
+            msgspec.structs.force_setattr(self, "trip_c", TRIP_C_DEFAULT)
+            msgspec.structs.force_setattr(self, "is_trip_omitted", True)
+
+    @property
+    def uses_sensor_limits(self) -> bool:
+        """Whether the limits come from the sensors, because none is configured."""
+        is_unchanged = (self.trip_c, self.reference_c) == (TRIP_C_DEFAULT, TRIP_C_DEFAULT // 2)
+        return self.is_trip_omitted and is_unchanged and not self.simulated
 
     @property
     def simulated(self) -> bool:
@@ -225,6 +248,19 @@ class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
     read_only: bool = False
 
 
+class PortMapping(msgspec.Struct, frozen=True):
+    """A TCP port in a sandbox that is published on the host's loopback."""
+
+    port: int
+    host_port: int | None = None
+    """0 lets the node choose. None means `port` for the operator, and 0 for a tenant."""
+
+    @property
+    def fixed_port(self) -> int:
+        """The host port of an operator's job; 0 if the node chooses it."""
+        return self.port if self.host_port is None else self.host_port
+
+
 class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Configuration of one process, or the template of a batch submitted to a daemon."""
 
@@ -318,6 +354,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a grant's job omitted `funds` and so may start with less. Set by the daemon."""
     cores: int = 1
     """Number of CPU cores that a command bids for, or `ALL_CORES`."""
+    gpus: int = 0
+    """Number of whole NVIDIA cards that a command needs."""
     on_broke: OnBroke = "kill"
     """Whether to kill the process when it runs out of credits, or pause it until it is funded."""
     on_loop: OnLoop = "warn"
@@ -332,6 +370,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The command's file mode creation mask; None inherits Maxwell's."""
     allow_hosts: tuple[str, ...] = ()
     """Hosts that a confined command may connect to."""
+    publish: tuple[PortMapping, ...] = ()
+    """The ports of a VM or a confined command that the host can connect to."""
     tty: bool = False
     """Whether the command's stdout is a pseudo-terminal, which makes programs flush every line."""
     model_servers: tuple[str, ...] = ()

@@ -64,6 +64,8 @@ VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS
 """Shutdown timeout with VMs: time for their snapshots, then a grace period for those that fail."""
 IDLE_S: Final = 1.0
 """Wake-up interval of an idle node."""
+PAUSE_POLL_S: Final = 0.005
+"""Wake-up interval while a cell is about to freeze or thaw a job for a client."""
 COMMIT_RETRY_S: Final = 0.5
 """Interval between commit retries while the disk is full."""
 
@@ -123,7 +125,8 @@ class Daemon:
         self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
         model = energy_model(config, cells=config.cells, on_measure=on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
-        if config.power_mw is None and config.budget_uj is None:
+        self._has_default_cap = config.power_mw is None and config.budget_uj is None
+        if self._has_default_cap:
             config = msgspec.structs.replace(config, power_mw=full_mw)
         self._cluster = cluster
         if cluster is not None:
@@ -186,6 +189,7 @@ class Daemon:
             engine = AuctionEngine(
                 stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
             )
+            engine.economy.covers_gpus = self._has_default_cap
             persistent.track(engine.processes, engine.economy)
             prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
             compile_queue = stack.enter_context(CompileQueue(engine.compiled_folder, prepare))
@@ -267,6 +271,8 @@ class Daemon:
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
+            if engine.pauses.needs_poll:
+                wait_s = min(wait_s, PAUSE_POLL_S)
             engine.poll(0 if dispatcher.batches.needs_poll else min(wait_s, IDLE_S))
             if not cells.has_open:
                 raise InternalError("all worker processes have failed")

@@ -73,7 +73,7 @@ def open_and_recover(
     persistent = PersistentState(store, RollbackFence(state.path, store))
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)
     audit_log = AuditLog(store, state.records, keep=retention, clock=persistent.clock)
-    recovered = recover(persistent, meters)
+    recovered = recover(persistent, meters, state.path)
     usage.grants = persistent.grants.load()
     usage.recover(
         replace(lost.exited.record, account=usage_account(lost.config)) for lost in recovered.lost
@@ -83,7 +83,7 @@ def open_and_recover(
         if lost.gap is not None:
             fields = {"process": name, "cause": "daemon_crash", **lost.gap.event_fields()}
             audit_log.event("gap_billed", fields)
-        audit_log.lost(lost.pid, lost.statement, lost.slot, name=name)
+        audit_log.lost(lost.pid, lost.statement, lost.slot, name=name, record=lost.exited.record)
     _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
     recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))
     persistent.commit_boot(recovered.boot_record, recovered.ledger)

@@ -64,7 +64,7 @@ class CommandTariff:
         if is_calibrated:
             origin = "calibrated against RAPL"
         else:
-            origin = "set by core_power" if has_core_power else default_core_power().origin
+            origin = "set by core_power" if has_core_power else default_core_power().description
         self.constant_basis: Final = EnergyBasis(
             provenance="modelled",
             interval_ppm=model.relative_interval_ppm,

@@ -21,9 +21,12 @@ from maxwell.units import parse_power_mw
 CORE_POWER_VARIABLE: Final = "MAXWELL_CORE_POWER"
 """Environment variable that replaces the estimate, to get equal bills on all processors."""
 MODELLED_INTERVAL_PPM: Final = 400_000
-"""±40 %: uncertainty of a core power that was not measured on this machine."""
-FACTOR_OF_TWO_PPM: Final = 1_000_000
-"""The uncertainty of an estimate that can be half or twice the true value."""
+"""±40 %: assumed uncertainty of a core power that the user has set."""
+LIGHT_LOAD_MW: Final = (6_000, 20_000)
+"""Power per busy thread with up to a quarter of the threads busy, in CodeCarbon's recordings of
+four machines. `tools/check_core_power.py` derives it.
+"""
+_PPM: Final = 1_000_000
 
 
 class CorePower(msgspec.Struct, frozen=True):
@@ -31,9 +34,32 @@ class CorePower(msgspec.Struct, frozen=True):
 
     power_mw: int
     interval_ppm: int
-    """Relative half-width of the uncertainty interval."""
+    """Relative half-width of the uncertainty interval; see `range_mw`."""
     origin: str
     """A short phrase that says where the value comes from."""
+
+    @classmethod
+    def estimate(cls, power_mw: int, origin: str) -> CorePower:
+        """Returns a full-load estimate whose uncertainty also covers a lightly loaded machine."""
+        factor = max(2, -(-LIGHT_LOAD_MW[1] // power_mw))
+        return cls(power_mw, (factor - 1) * _PPM, origin)
+
+    @property
+    def range_mw(self) -> tuple[int, int]:
+        """The bounds of the true power. From 100 %, the interval is a factor in both directions."""
+        upper_ppm = _PPM + self.interval_ppm
+        high_mw = self.power_mw * upper_ppm // _PPM
+        if self.interval_ppm < _PPM:
+            return 2 * self.power_mw - high_mw, high_mw
+        return self.power_mw * _PPM // upper_ppm, high_mw
+
+    @property
+    def description(self) -> str:
+        """The origin and, for an estimate, the power to expect at light load."""
+        if self.interval_ppm < _PPM:
+            return self.origin
+        low_w, high_w = (power_mw // 1_000 for power_mw in LIGHT_LOAD_MW)
+        return f"{self.origin}; lightly loaded machines use {low_w} to {high_w} W"
 
 
 class _Generation(NamedTuple):
@@ -62,7 +88,7 @@ _GENERATIONS: Final = (
     _Generation("Intel Xeon Granite Rapids", _INTEL, 6, (0xAD, 0xAE), 1_900),
     _Generation("Intel Xeon Sierra Forest", _INTEL, 6, (0xAF,), 1_700, threads_per_core=1),
 )
-UNKNOWN_PROCESSOR: Final = CorePower(2_800, FACTOR_OF_TWO_PPM, "median of server processors")
+UNKNOWN_PROCESSOR: Final = CorePower.estimate(2_800, "median of server processors")
 
 _node_core_power: CorePower | None = None
 
@@ -109,10 +135,8 @@ def processor_core_power(host: HostPaths) -> CorePower:
     may_share_core = generation.threads_per_core > 1 and (
         cpu.get("siblings") != cpu.get("cpu cores") or "hypervisor" in cpu.get("flags", "").split()
     )
-    if may_share_core:
-        return CorePower(generation.thread_power_mw, FACTOR_OF_TWO_PPM, origin)
-    core_power_mw = generation.thread_power_mw * generation.threads_per_core
-    return CorePower(core_power_mw, MODELLED_INTERVAL_PPM, origin)
+    threads = 1 if may_share_core else generation.threads_per_core
+    return CorePower.estimate(generation.thread_power_mw * threads, origin)
 
 
 def _first_cpu(host: HostPaths) -> dict[str, str]:

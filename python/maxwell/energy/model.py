@@ -52,7 +52,7 @@ class EnergyBasis(msgspec.Struct, frozen=True, kw_only=True):
 
     provenance: Provenance
     interval_ppm: int
-    """Relative half-width of the uncertainty interval; 1,000,000 means a factor of two."""
+    """Relative half-width of the uncertainty interval; N million means a factor of N + 1."""
     method: str
     """A phrase for the bill that describes the calculation."""
 
@@ -188,7 +188,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
             power = default_core_power()
         else:
             power = CorePower(core_power_mw, MODELLED_INTERVAL_PPM, "given")
-        core, origin = power.power_mw, power.origin
+        core, origin = power.power_mw, power.description
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
         return cls(
             alpha_pj_per_fuel=0,

@@ -24,6 +24,7 @@ from maxwell.energy.counter_gaps import HourlyGapTracker
 from maxwell.energy.host_paths import HostPaths
 from maxwell.energy.model import Provenance
 from maxwell.energy.sources.rapl import RAPL_INTERVAL_PPM, RaplSource
+from maxwell.energy.sources.rapl_zones import find_zones
 from maxwell.errors import EnergyError, InternalError
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 _PJ_PER_UJ: Final = 1_000_000
 IDLE_WINDOW_NS: Final = 500_000_000
 """Window for estimating idle power: 500 RAPL ticks, so a one-tick error is negligible."""
+RESCAN_NS: Final = 10_000_000_000
+"""Interval at which a daemon without usable counters looks for new ones."""
 
 
 class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +78,8 @@ class NodeMeter:
         host: locations of sysfs and procfs.
         learns_idle: whether counter readings may lower the calibrated idle power.
         by_hour: whether a counter gap marks only its hour as modelled, instead of the entire run.
+            Such a meter also adopts counters that appear later.
+        warn: receives a warning the first time that a counter is unreadable or stuck.
     """
 
     def __init__(
@@ -86,6 +91,7 @@ class NodeMeter:
         *,
         learns_idle: bool = False,
         by_hour: bool = False,
+        warn: Callable[[str], None] | None = None,
     ) -> None:
         self._model = model
         self._idle_mw = model.idle_power_mw
@@ -95,7 +101,14 @@ class NodeMeter:
         self._window = (0, 0, 0, 0)
         self._clock_ns = clock_ns
         self._cpu_ns = cpu_ns
-        self._rapl = _open_rapl(HostPaths() if host is None else host, model, clock_ns)
+        self._host = HostPaths() if host is None else host
+        self._rescans = by_hour and model.provenance != "simulated"
+        self._rescan_ns = RESCAN_NS
+        self._domains = self._readable_domains() if self._rescans else set[str]()
+        self._rapl = _open_rapl(self._host, model, clock_ns)
+        self._warn = warn
+        self._faults: set[str] = set()
+        self._was_stalled = False
         self._start_ns = clock_ns()
         self._model_pj = 0
         self._counted_uj = 0
@@ -153,6 +166,10 @@ class NodeMeter:
         idle_uj = min(metered_uj, idle_pj // _PJ_PER_UJ)
         if self._learns_idle and self._rapl is not None:
             self._learn_idle(elapsed_ns, busy_ns, idle_pj, metered_uj)
+        if has_gap and self._rescans and elapsed_ns >= self._rescan_ns:
+            self._rescan_ns = elapsed_ns + RESCAN_NS
+            self._adopt_new_counters()
+        self._report_faults()
         return NodeReading(
             metered_uj=metered_uj,
             idle_uj=idle_uj,
@@ -168,6 +185,30 @@ class NodeMeter:
             modelled_hours=self._hours.modelled,
         )
 
+    def _readable_domains(self) -> set[str]:
+        return {zone.domain for zone in find_zones(self._host)}
+
+    def _adopt_new_counters(self) -> None:
+        """Reopens the counters if there are more. Dropping a lost one would give a partial sum."""
+        domains = self._readable_domains()
+        if not domains > self._domains:
+            return
+        if rapl := _open_rapl(self._host, self._model, self._clock_ns):
+            if self._rapl is None:
+                self._filled_pj = self._model_pj
+                self._gaps += 1
+            self._rapl, self._domains = rapl, domains
+
+    def _report_faults(self) -> None:
+        if self._rapl is None or self._warn is None:
+            return
+        if faults := [fault for fault in self._rapl.faults if fault not in self._faults]:
+            self._faults.update(faults)
+            self._warn(
+                f"RAPL energy counter {', '.join(faults)}; energy is modelled unless the counters "
+                "cover the whole machine (see `maxwell doctor`)"
+            )
+
     def _learn_idle(self, elapsed_ns: int, busy_ns: int, idle_pj: int, metered_uj: int) -> None:
         """Lowers the idle power estimate if the counters show a lower value."""
         since_ns, busy_before_ns, counted_uj, gaps = self._window
@@ -180,7 +221,7 @@ class NodeMeter:
         drawn_pj = (self._counted_uj - counted_uj) * _PJ_PER_UJ
         # Subtract only the lower bound of the node's own work, so the estimate errs high.
         work_pj = self._model.core_power_mw * (busy_ns - busy_before_ns)
-        work_pj -= work_pj * self._model.relative_interval_ppm // 1_000_000
+        work_pj -= min(work_pj, work_pj * self._model.relative_interval_ppm // 1_000_000)
         idle_mw = -(-(drawn_pj - work_pj) // passed_ns)
         if 0 < idle_mw < self._idle_mw:
             # Past idle energy cannot exceed the total metered energy.
@@ -195,19 +236,22 @@ class NodeMeter:
         reading = self._rapl.read()
         # Accumulate modelled energy since the counters last advanced, in case they are stuck.
         self._unmeasured_pj += step_pj
-        if reading.energy_uj is None:
+        # A counter that resumes may catch up on energy that the model has already filled in.
+        energy_uj = None if self._was_stalled else reading.energy_uj
+        self._was_stalled = reading.is_stalled
+        if energy_uj is None:
             self._gaps += 1
             self._filled_pj += self._unmeasured_pj
             for reason in reading.gaps:
                 self._gap_reasons[reason] = self._gap_reasons.get(reason, 0) + 1
         else:
-            self._counted_uj += reading.energy_uj
-        if reading.energy_uj != 0:
+            self._counted_uj += energy_uj
+        if energy_uj != 0:
             self._unmeasured_pj = 0
         return self._counted_uj + self._filled_pj // _PJ_PER_UJ
 
     def _interval_uj(self, metered_uj: int) -> int:
-        if self._rapl is None:
+        if self._rapl is None or self._rapl.is_lagging:
             return self._model.interval_uj(metered_uj)
         counted = -(-self._counted_uj * RAPL_INTERVAL_PPM // 1_000_000)
         return counted + self._model.interval_uj(metered_uj - self._counted_uj)
@@ -215,7 +259,9 @@ class NodeMeter:
     def _provenance(self) -> Provenance:
         if self._model.provenance == "simulated":
             return "simulated"
-        return "silicon" if self._rapl is not None and self._hours.is_measured else "modelled"
+        if self._rapl is None or self._rapl.is_lagging:
+            return "modelled"
+        return "silicon" if self._hours.is_measured else "modelled"
 
 
 def _open_rapl(

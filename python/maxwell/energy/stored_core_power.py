@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.energy.core_power import FACTOR_OF_TWO_PPM, CorePower, processor_core_power
+from maxwell.energy.core_power import CorePower, processor_core_power
 from maxwell.energy.host_paths import HostPaths
 from maxwell.energy.model import CORE_POWER_MW_DEFAULT, POWER_MW_MAX
 from maxwell.errors import ConfigError
@@ -17,8 +17,8 @@ from maxwell.util.user_file_io import put_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-LEGACY_CORE_POWER: Final = CorePower(
-    CORE_POWER_MW_DEFAULT, FACTOR_OF_TWO_PPM, "earlier default; see `maxwell calibrate`"
+LEGACY_CORE_POWER: Final = CorePower.estimate(
+    CORE_POWER_MW_DEFAULT, "earlier default; see `maxwell calibrate`"
 )
 """The power of nodes that were created before the processor table existed."""
 
@@ -35,9 +35,10 @@ def load_core_power(path: Path, *, is_new_node: bool) -> CorePower:
         return store_core_power(path) if is_new_node else LEGACY_CORE_POWER
     except (OSError, ValueError, msgspec.DecodeError) as error:
         raise _invalid(path, str(error)) from error
-    if not (0 < power.power_mw <= POWER_MW_MAX and 0 < power.interval_ppm <= FACTOR_OF_TWO_PPM):
+    if not 0 < power.power_mw <= POWER_MW_MAX:
         raise _invalid(path, f"out of range: {power}")
-    return power
+    # Only the power affects charges. Earlier releases stored too narrow an interval.
+    return CorePower.estimate(power.power_mw, power.origin)
 
 
 def store_core_power(path: Path) -> CorePower:

@@ -18,6 +18,7 @@ from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.gap_billing import bill_gap
+from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.idle_jobs import IdleJobs
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
@@ -32,12 +33,14 @@ from maxwell.engine.subsystems.batch_queue import BatchQueue
 from maxwell.engine.subsystems.bid_weighting import BidWeighting
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
 from maxwell.engine.subsystems.host_limits import HostLimits
+from maxwell.engine.subsystems.listeners import JobListeners
 from maxwell.engine.subsystems.model_sets import ModelSets
 from maxwell.engine.subsystems.outbound_http import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.pause_reserve import PauseReserves
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
+from maxwell.engine.subsystems.user_pauses import UserPauses
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 from maxwell.util.descriptor_limit import raise_descriptor_limit
@@ -60,6 +63,8 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.drivers.vm.driver import VmDriver
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
+    from maxwell.engine.subsystems.gpu_billing import GpuBilling
     from maxwell.engine.subsystems.guest_api.auction_router import AuctionRouter
     from maxwell.engine.subsystems.guest_api.listener import GuestListener
     from maxwell.engine.subsystems.guest_api.server import GuestServer
@@ -117,6 +122,8 @@ class AuctionEngine(Engine):
         config = fleet.node
         for process in fleet.processes:
             check_cores(process, config.cells, "this run")
+        check_ports(fleet.processes)
+        self.gpus = self._open_gpus(stack, is_cancelled)
         self._config_warnings = fleet_warnings(fleet)
         self.model, idle_is_sure, learns_idle = select_energy_model(config, journal)
         self.energy = NodeEnergy(
@@ -124,6 +131,7 @@ class AuctionEngine(Engine):
             virtual_ns=(lambda: clock.elapsed_ns) if clock.is_virtual else None,
             learns_idle=learns_idle,
             by_hour=not self._is_run,
+            warn=lambda text: journal.warn(clock.elapsed_ns, text),
         )
         self.economy = Economy(
             fleet,
@@ -133,6 +141,7 @@ class AuctionEngine(Engine):
             ledger=None if recovered is None else recovered.ledger,
         )
         self.thermal = self._make_thermal()
+        self._gpu_billing = self._make_gpu_billing()
         requests = OutboundSubsystem(self, fleet)
         self._workdir = stack.enter_context(
             WorkDir(meters=None if recovered is None else recovered.meters)
@@ -145,6 +154,8 @@ class AuctionEngine(Engine):
         self._checkpoints = None if recovered is None else recovered.checkpoints
         self.vms: VmDriver | None = None
         self._limits = HostLimits(self)
+        self.listeners = JobListeners(self, None if self._is_run else self._workdir.shared)
+        stack.callback(self.listeners.close)
         command_drivers = self._open_command_drivers(stack)
         wasm = WasmDriver(
             self,
@@ -178,6 +189,8 @@ class AuctionEngine(Engine):
             self,
             self.processes,
             self.cell_pool,
+            gpus=self.gpus,
+            listeners=self.listeners,
             limits=self._limits,
             config=config,
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
@@ -194,18 +207,24 @@ class AuctionEngine(Engine):
         self.income = IncomeSubsystem(
             self, self.processes, self.energy, accepts_jobs=not self._is_run
         )
+        reserves = PauseReserves(self, self.processes)
+        self.pauses = UserPauses(self, reserves, self.placement.rescan)
         self._register(
             self.thermal,
             self._limits,
+            self.gpus,
+            self._gpu_billing,
+            self.listeners,
             self.placement,
             EjectionMonitor(self, self.cell_pool),
-            PauseReserves(self, self.processes),
+            reserves,
             requests,
             self.inferences,
             # Before the drivers, so that a result's stake is requested before its sender's exit.
             self._result_sockets,
             self._guest_api,
             *self.drivers.values(),
+            self.pauses,
             BatchQueue(self, self.processes.current.values(), self.placement.place),
             self.model_calls,
             self.inputs,
@@ -251,7 +270,7 @@ class AuctionEngine(Engine):
             config,
             self._fleet.node,
             self.model,
-            power_mw=lambda: self.stats.power_mw,
+            power_mw=lambda: self.stats.cpu_power_mw,
             processes=lambda: self.processes,
         )
 
@@ -292,6 +311,31 @@ class AuctionEngine(Engine):
             secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
             is_cancelled=is_cancelled,
         )
+
+    def _open_gpus(
+        self, stack: ExitStack, is_cancelled: Callable[[], bool]
+    ) -> GpuAssignment | None:
+        if self._is_run and not any(process.gpus for process in self._fleet.processes):
+            return None
+        from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
+
+        gpus = GpuAssignment(self, is_run=self._is_run)
+        stack.callback(gpus.close)
+        gpus.start(self._fleet.processes, is_cancelled)
+        return gpus
+
+    @property
+    def power_cap_mw(self) -> int | None:
+        """The power cap. A default cap includes the power limits of the assigned cards."""
+        cap_mw, gpus = self.config.power_mw, self._gpu_billing
+        return cap_mw + gpus.limit_mw if cap_mw and gpus and self.economy.covers_gpus else cap_mw
+
+    def _make_gpu_billing(self) -> GpuBilling | None:
+        if self.gpus is None:
+            return None
+        from maxwell.engine.subsystems.gpu_billing import GpuBilling
+
+        return GpuBilling(self, self.gpus.monitor)
 
     def _open_inputs(self, stack: ExitStack) -> StdinSubsystem:
         from maxwell.engine.subsystems.stdin import StdinSubsystem
@@ -337,6 +381,7 @@ class AuctionEngine(Engine):
             reports=self._result_sockets,
             limits=self._limits,
             record_prefix=records,
+            gpus=self._gpu_billing,
         )
         stack.callback(commands.close)
         drivers = [commands]
@@ -453,12 +498,14 @@ class AuctionEngine(Engine):
             )
             self.end(entry, status, event.t_ns)
             return
-        if isinstance(event, Withdrawn) and self._is_guest_withdrawal(entry, event):
+        if isinstance(event, Withdrawn) and self._confirm_withdrawal(entry, event):
             return
         self.dispatch(entry, event)
 
-    def _is_guest_withdrawal(self, entry: ProcessEntry, event: Withdrawn) -> bool:
-        """Passes a confirmed debit to the guest API; returns False if a model call requested it."""
+    def _confirm_withdrawal(self, entry: ProcessEntry, event: Withdrawn) -> bool:
+        """Passes a debit to GPU billing or the guest API; returns False if it is a model call's."""
+        if self._gpu_billing is not None and self._gpu_billing.confirm(event):
+            return True
         can_stake_or_prepay = bool(entry.config.rewards or entry.config.models)
         return can_stake_or_prepay and self._guest_router.withdrawals.confirm(event)
 

@@ -24,6 +24,7 @@ from maxwell.executor.process_tree import parent_pid
 
 if TYPE_CHECKING:
     import select
+    from collections.abc import Callable
     from contextlib import ExitStack
     from pathlib import Path
 
@@ -33,7 +34,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
+    from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
+    from maxwell.engine.subsystems.gpu_billing import GpuBilling
     from maxwell.engine.subsystems.guest_api.server import GuestServer
+    from maxwell.engine.subsystems.listeners import JobListeners
 
 
 class DirectEngine(Engine):
@@ -44,6 +48,7 @@ class DirectEngine(Engine):
         fleet: the result of `single_command`.
         journal: receives events and warnings.
         command: the command's supervisor and environment.
+        is_cancelled: returns whether the caller has cancelled, to end a wait for GPUs.
 
     Attributes:
         entry: the command.
@@ -54,7 +59,12 @@ class DirectEngine(Engine):
     """
 
     def __init__(
-        self, stack: ExitStack, fleet: FleetConfig, journal: Journal, command: DirectCommand
+        self,
+        stack: ExitStack,
+        fleet: FleetConfig,
+        journal: Journal,
+        command: DirectCommand,
+        is_cancelled: Callable[[], bool] = bool,
     ) -> None:
         super().__init__(fleet, journal, RunClock(is_virtual=False), is_run=True)
         node, (spec,) = fleet.node, fleet.processes
@@ -91,8 +101,14 @@ class DirectEngine(Engine):
         stack.callback(self.driver.close)
         self.drivers = {self.driver.name: self.driver}
         self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
+        self.gpus = self._assign_gpus(stack, is_cancelled) if spec.gpus else None
+        self._listeners = self._publish_ports(stack) if spec.publish else None
         self.direct.place(self.entry)
-        self.energy = NodeEnergy(self.model, read_cpu=self.direct.cpu_times)
+        self.energy = NodeEnergy(
+            self.model,
+            read_cpu=self.direct.cpu_times,
+            warn=lambda text: self.journal.warn(self.clock.elapsed_ns, text),
+        )
         self._income = DirectIncome(self, self.processes, self.energy, accepts_jobs=False)
         self._income.reading = self.energy.read()
         self.stats = StatsSampler(
@@ -103,14 +119,46 @@ class DirectEngine(Engine):
             duration_ns=node.duration_ns,
             heat=None,
         )
+        self._gpu_billing = self._make_gpu_billing()
         # The gateway comes first: the driver's ceiling and final settlement depend on its charges.
         self._register(
-            calls, guest_api, self.driver, self._income, self._make_signing(), self.stats
+            calls,
+            guest_api,
+            self._listeners,
+            self.gpus,
+            self._gpu_billing,
+            self.driver,
+            self._income,
+            self._make_signing(),
+            self.stats,
         )
         fields: Message = {}
         self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
         self.entry.supervisor_pid = parent_pid(self.main_pid)
+
+    def _assign_gpus(self, stack: ExitStack, is_cancelled: Callable[[], bool]) -> GpuAssignment:
+        from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
+
+        gpus = GpuAssignment(self, is_run=True)
+        stack.callback(gpus.close)
+        gpus.wait(self.entry, is_cancelled)
+        return gpus
+
+    def _make_gpu_billing(self) -> GpuBilling | None:
+        if self.gpus is None:
+            return None
+        from maxwell.engine.subsystems.gpu_billing import GpuBilling
+
+        return GpuBilling(self, self.gpus.monitor, self.direct.withdraw)
+
+    def _publish_ports(self, stack: ExitStack) -> JobListeners:
+        from maxwell.engine.subsystems.listeners import JobListeners
+
+        listeners = JobListeners(self)
+        stack.callback(listeners.close)
+        listeners.open(self.entry)
+        return listeners
 
     def _find_transformer(self, entry: ProcessEntry, name: str) -> Path:
         from maxwell.proofs.model_store import ModelStore
@@ -142,7 +190,11 @@ class DirectEngine(Engine):
             funds_credits=entry.funds_credits,
             metered_by=entry.metered_by,
         )
+        if self._listeners is not None:
+            self._listeners.announce(entry)
         self.journal.event("started", 0, process=entry.name)
+        if self._gpu_billing is not None:
+            self._gpu_billing.open(entry)
         self.journal.flush()
         self.driver.send_ceiling()
 

@@ -12,7 +12,7 @@ from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.engine.subsystems.host_limits import cell_descriptors
-from maxwell.errors import InsufficientEnergy, InternalError
+from maxwell.errors import ConfigError, InsufficientEnergy, InternalError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
+    from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
     from maxwell.engine.subsystems.host_limits import HostLimits
+    from maxwell.engine.subsystems.listeners import JobListeners
 
 
 class Placement(Subsystem):
@@ -46,6 +48,8 @@ class Placement(Subsystem):
         cells: CellPool,
         *,
         limits: HostLimits,
+        gpus: GpuAssignment | None,
+        listeners: JobListeners,
         config: NodeConfig,
         horizon_uj: int | None,
     ) -> None:
@@ -60,6 +64,8 @@ class Placement(Subsystem):
         self._movable: dict[int, ProcessEntry] = {}
         """The placed processes that have not started, by pid."""
         self._limits = limits
+        self._gpus = gpus
+        self._listeners = listeners
         self._pending = PendingJobs(engine, processes)
         self._waiting: dict[bool, OrderedDict[int, ProcessEntry]] = {
             has_tasks: OrderedDict() for has_tasks in (False, True)
@@ -72,6 +78,10 @@ class Placement(Subsystem):
     def kill(self, name: str, status: ExitStatus) -> None:
         """Queues a kill request for the end of the current 100 ms accounting period."""
         self._kills.append((name, status))
+
+    def rescan(self) -> None:
+        """Looks at the pending processes in the next epoch, because one may now start."""
+        self._pending.rescan()
 
     def on_epoch(self) -> None:
         """Applies pending kill requests and starts the processes that are due."""
@@ -96,6 +106,26 @@ class Placement(Subsystem):
                 if entry.exit_status is None and entry.number in queue:
                     break
                 queue.pop(entry.number, None)
+        while self._gpus is not None and not self.is_draining and (entry := self._gpus.first()):
+            self.place(entry)
+            if self._gpus.first() is entry:
+                break
+
+    def _has_gpus(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process has the cards that it needs. If not, queues or ends it."""
+        try:
+            return self._gpus is None or self._gpus.acquire(entry)
+        except ConfigError as error:
+            # A lost cluster job can restart on another node.
+            outcome = "lost" if entry.epoch else "trapped"
+            status = ExitStatus(outcome, "start_failed", f"could not start: {error.message}")
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            return False
+
+    def _leave_queues(self, entry: ProcessEntry) -> None:
+        self._stop_waiting(entry)
+        if self._gpus is not None:
+            self._gpus.forget(entry)
 
     def _report_shortages(self) -> None:
         """Warns once about each limit that processes wait for."""
@@ -145,6 +175,9 @@ class Placement(Subsystem):
 
     def place(self, entry: ProcessEntry) -> None:
         """Starts a process on its least loaded cell, if the host has room and it can be funded."""
+        if entry.awaits_resume and not self._engine.driver_of(entry.config).has_checkpoint(entry):
+            self._leave_queues(entry)
+            return
         entry.awaits_commit = self._engine.start_gate.is_blocked
         if self._engine.stopping is not None or entry.awaits_commit:
             return
@@ -162,15 +195,21 @@ class Placement(Subsystem):
         economy = self._engine.economy
         balance = economy.ledger.balance(entry.config.account)
         if balance < entry.funds_credits and self._waits_for_funds(entry):
-            self._stop_waiting(entry)  # It must not hold up the jobs that can pay.
+            self._leave_queues(entry)  # It must not hold up the jobs that can pay.
             return
-        if not (cells := self._cells_with_room(entry, cells)):
+        if not (self._has_gpus(entry) and (cells := self._cells_with_room(entry, cells))):
             return
         if balance < entry.funds_credits and _accepts_less(entry):
             entry.reduced_funds_uj = max(1, balance)
         try:
+            self._listeners.open(entry)
             credits = economy.open_lease(entry)
+        except ConfigError as error:
+            self._fail_start(entry, error.message)
+            return
         except InsufficientEnergy as error:
+            self._listeners.release(entry)
+            self._leave_queues(entry)
             if economy.may_wait(entry):
                 return
             limit_uj, needed_uj = entry.config.energy_max_uj, entry.admitted.admission_credits
@@ -191,6 +230,7 @@ class Placement(Subsystem):
             cell=entry.cell,
             funds_credits=credits,
         )
+        self._listeners.announce(entry)
 
     def _waits_for_funds(self, entry: ProcessEntry) -> bool:
         """Returns whether a process that its account cannot fund yet stays pending."""

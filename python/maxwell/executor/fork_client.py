@@ -58,8 +58,10 @@ class ForkClient:
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
-    def spawn(self, cwd: str, stdin: int) -> ForkedSupervisor:
+    def spawn(self, cwd: str, stdin: int, locks: Sequence[int] = ()) -> ForkedSupervisor:
         """Requests a supervisor without waiting for it to start.
+
+        The server keeps `locks` open until it has cleaned up after the supervisor.
 
         Raises:
             OSError: the fork server is unavailable, or `cwd` is not a directory.
@@ -70,7 +72,7 @@ class ForkClient:
             own, remote = channel_pair()
             kept.callback(os.close, own)
             sent.callback(os.close, remote)
-            descriptors = (remote, directory, stdin)
+            descriptors = (remote, directory, stdin, *locks)
             try:
                 self._send(descriptors)
             except ConnectionError:

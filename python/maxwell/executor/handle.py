@@ -83,6 +83,7 @@ class SupervisorChannel:
         erasure_tax: bool = False,
         runner_spec: bytes | None = None,
         tty: bool = False,
+        locks: Sequence[int] = (),
     ) -> None:
         """Prepares the command, which starts on the first call to `allow`.
 
@@ -100,6 +101,7 @@ class SupervisorChannel:
             erasure_tax: whether the command is taxed on the memory that it releases.
             runner_spec: the input of a VM's runner, if `argv` starts one.
             tty: whether the stdout of a forked supervisor's command is a pseudo-terminal.
+            locks: descriptors that the supervisor keeps open until the last process is dead.
         """
         program, spec = ("command", b"") if runner_spec is None else ("runner", runner_spec)
         if argv[0] == CONFINED:
@@ -127,7 +129,7 @@ class SupervisorChannel:
             "erasure_tax": erasure_tax,
             "tty": tty,
         }
-        self._send("prepare", settings)
+        self._send("prepare", settings, locks=locks)
 
     def fileno(self) -> int:
         """Returns the socket's descriptor, for `select`."""
@@ -258,10 +260,10 @@ class SupervisorChannel:
         self._has_exited = True
         return True
 
-    def _send(self, *message: object) -> None:
+    def _send(self, *message: object, locks: Sequence[int] = ()) -> None:
         if not (self._is_closing or self.closed):
             with suppress(ConnectionError):  # The supervisor's last report explains its exit.
-                send(self._descriptor, *message)
+                send(self._descriptor, *message, locks=locks)
 
 
 class SupervisorHandle(SupervisorChannel):

@@ -19,7 +19,9 @@ The methods of `SupervisorChannel` send the requests. A supervisor sends these r
 
 from __future__ import annotations
 
+import _socket as socket  # The public module is slow to import.
 import os
+import sys
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -27,7 +29,7 @@ import msgspec
 from maxwell.util.framing import FrameSplitter, frame
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 Message = tuple[object, ...]
 
@@ -40,13 +42,22 @@ encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.encode
 decode: Final[Callable[[bytes | bytearray], Message]] = msgspec.msgpack.Decoder(Message).decode
 
 
-def send(descriptor: int, *message: object) -> None:
-    """Writes one message.
+def send(descriptor: int, *message: object, locks: Sequence[int] = ()) -> None:
+    """Writes one message, and passes the descriptors in `locks` with it.
 
     Raises:
         ConnectionError: the reader has closed the socket.
     """
     data = frame(encode(message))
+    if locks:
+        rights = b"".join(lock.to_bytes(4, sys.byteorder) for lock in locks)
+        borrowed = socket.socket(fileno=descriptor)
+        try:
+            borrowed.setblocking(True)  # Undoes the effect of `socket.setdefaulttimeout`.
+            control = (socket.SOL_SOCKET, socket.SCM_RIGHTS, rights)
+            data = data[borrowed.sendmsg([data[:PACKET_BYTES_MAX]], [control]) :]
+        finally:
+            borrowed.detach()
     for start in range(0, len(data), PACKET_BYTES_MAX):
         os.write(descriptor, data[start : start + PACKET_BYTES_MAX])
 

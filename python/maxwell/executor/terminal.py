@@ -30,7 +30,7 @@ _SIGNALS: Final = (
     signal.SIGUSR2,
     signal.SIGWINCH,
 )
-_LEAVE_SCREEN: Final = "\x1b[?1047l\x1b[?25h\x1b[?1000l\x1b[?1002l\x1b[?1006l\x1b[?2004l\x1b[0m"
+LEAVE_SCREEN: Final = "\x1b[?1047l\x1b[?25h\x1b[?1000l\x1b[?1002l\x1b[?1006l\x1b[?2004l\x1b[0m"
 """Leaves the alternate screen, shows the cursor, and disables mouse and paste reporting."""
 
 
@@ -97,7 +97,7 @@ class Foreground:
                 return
             termios.tcsetattr(terminal, termios.TCSADRAIN, settings)  # type: ignore[arg-type]
             if sys.stderr.isatty():
-                sys.stderr.write(_LEAVE_SCREEN)
+                sys.stderr.write(LEAVE_SCREEN)
                 sys.stderr.flush()
 
 

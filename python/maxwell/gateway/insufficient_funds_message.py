@@ -22,7 +22,7 @@ def is_open_ended(refused: CallStep) -> bool:
 def refusal_text(refused: CallStep) -> str:
     """Names the model of a refused call, and compares its cost with the remaining funds."""
     if is_open_ended(refused):
-        return f"{refused.call.model} needs more server CPU time than the remaining energy covers"
+        return f"{refused.call.model} needs more server time than the remaining energy covers"
     return f"{refused.call.model} may need {shortfall_text(refused.amount, refused.left)}"
 
 

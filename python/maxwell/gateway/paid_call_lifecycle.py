@@ -167,7 +167,11 @@ class Call:
                 if not await self._body.adjust(reply.status, body):
                     return await self._respond(reply, body)
 
+    async def _on_response_complete(self) -> None:
+        """Lets a meter take its last reading before the call is settled."""
+
     async def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
+        await self._on_response_complete()
         if reply.status < 300:
             state = await offload_if_large(body, lambda: self._condense(self._read_body(body)))
             self._settle_reported(state, len(body))
@@ -221,12 +225,14 @@ class Call:
             async for chunk in reply.content.iter_any():
                 forwarded = await self._process_chunk(chunk, events, watch)
                 if watch.state.complete:
+                    await self._on_response_complete()
                     self._settle_reported(watch.state, reply.content.total_bytes)
                 await client.write(forwarded)
                 if client.disconnected_s > DRAIN_TIMEOUT_S:
                     break
             else:
                 await client.write(await self._process_event(events.rest(), watch))
+                await self._on_response_complete()
         except (aiohttp.ClientError, TimeoutError, TooLong, Refusal):
             was_abandoned = is_disconnected(self._request)
             client.abort()

@@ -5,7 +5,8 @@ second, and applies the returned decisions. When a `Move` is returned, the targe
 accepted the job and counts the job's power as load. Call `host` on the target when the job starts
 and `drop` on the source when it leaves. A migration times out after one minute.
 
-Until `serve` opens a socket, the node can only freeze jobs. Not thread-safe.
+Until `serve` opens a socket, the node can only freeze jobs. With `log_only`, it tracks its state
+but returns no decisions and exchanges no packets. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ from maxwell.heat.controller import HeatNode
 from maxwell.heat.encrypted_datagrams import HELLO_MS, DatagramLink
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip_entry import State
-from maxwell.heat.host_sensors import sensor_reader
 from maxwell.heat.migration_handshake import HandoverProtocol
 from maxwell.heat.peer_directory import PeerDirectory
 from maxwell.heat.price import LN_PRICE_MAX
@@ -126,8 +126,8 @@ class ThermalController:
         self._idle_mw = idle_mw
         self._full_mw = full_mw
         self._power_mw = power_mw
-        read = None if heat.simulated else sensor_reader(heat.sensor)
-        self.sensor = TemperatureSource(heat, read, idle_mw=idle_mw, full_mw=full_mw)
+        self._log_only = heat.log_only
+        self.sensor = TemperatureSource(heat, None, idle_mw=idle_mw, full_mw=full_mw)
         self._inlet_c = float(heat.inlet_c)
         self._handovers = HandoverProtocol(
             self.core, take=self._accept_handover, done=self._on_handover_result
@@ -226,8 +226,12 @@ class ThermalController:
             self.link.hello()
             core.nodes = max(core.nodes, len(self.link.directory.known()) + 1)
         t_c, power = self._sense(now_ms)
-        core.guard.step(now_ms, t_c, core.load_w())
-        if now_ms >= self._read_ms:
+        if self.sensor.has_load_risen(now_ms):
+            core.estimate.expect_rise(now_ms)
+        has_sensor = not self.sensor.is_missing
+        if has_sensor:
+            core.guard.step(now_ms, t_c, core.load_w())
+        if has_sensor and now_ms >= self._read_ms:
             self._read_ms = now_ms + READING_PERIOD_MS
             if self._drained and core.load_w() > 0:
                 self._start_drain()
@@ -236,7 +240,7 @@ class ThermalController:
             self._expire_migrations(now_ms)
         self._flush_outputs()
         decided, self._decisions = self._decisions, []
-        return decided
+        return [] if self._log_only else decided
 
     def _sense(self, now_ms: int) -> tuple[float, float]:
         """Returns the temperature in °C and the power in multiples of `UNIT_MW`."""
@@ -318,6 +322,11 @@ class ThermalController:
     # Status.
 
     @property
+    def is_active(self) -> bool:
+        """Whether the node acts on its state. If not, peers must see a node without a sensor."""
+        return not self._log_only and not self.sensor.is_missing
+
+    @property
     def state(self) -> str:
         """The thermal state: `ok`, `warm`, `distress`, `draining` or `asleep` (evacuated)."""
         state = self.core.machine.state
@@ -328,7 +337,7 @@ class ThermalController:
     @property
     def temperature_c(self) -> float:
         """The filtered sensor temperature."""
-        return self.core.estimate.t_c
+        return self.core.estimate.t_c + self.sensor.offset_k
 
     @property
     def price_ppm(self) -> int:
@@ -391,7 +400,7 @@ class ThermalController:
     def _send(self, data: bytes, address: Address) -> None:
         # Gossip tolerates loss, so ignore unreachable peers and full buffers.
         with suppress(OSError):
-            if self._socket is not None:
+            if self._socket is not None and self.is_active:
                 self._socket.sendto(data, address)
 
     def _receive_datagram(self) -> bool:
@@ -404,6 +413,7 @@ class ThermalController:
             return False
         except OSError:
             return True  # Delivery error from an earlier send.
-        self.link.receive(self._now_ms, data, address[:2])
-        self._flush_outputs()
+        if self.is_active:
+            self.link.receive(self._now_ms, data, address[:2])
+            self._flush_outputs()
         return True

@@ -55,7 +55,7 @@ class DistressStateMachine:
         settings = self._settings
         if not estimate.ready:
             return ""
-        if is_hot(settings, estimate.t_c):
+        if is_hot(settings, estimate.t_c) and not estimate.is_boosting:
             return "hot"
         if estimate.fan_failed:
             return "fan"

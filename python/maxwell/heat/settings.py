@@ -45,6 +45,11 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Thermal trip point, which the controller must stay below."""
     reference_c: float = 45.0
     """Temperature at which the normalised temperature used for pricing is zero."""
+    is_modelled: bool = True
+    """Whether the power and thermal constants explain the temperature, as in a simulation.
+
+    For real sensors they do not; see `maxwell.heat.temperature_trend`.
+    """
     absorber_margin_k: float = 8.0
     """Margin below the trip point that a node must keep when it accepts load."""
     filter_s: float = 2.0
@@ -79,6 +84,8 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     See `maxwell.heat.price_loop_stability`.
     """
     distress_below_trip_k: float = 3.0
+    boost_s: float = 0.0
+    """Time that throttling gets to cool a real CPU that added load has taken to its limit."""
     distress_horizon_s: float = 30.0
     distress_floor_c: float = 70.0
     distress_slope_k_per_s: float = 0.15

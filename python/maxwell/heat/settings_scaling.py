@@ -21,6 +21,9 @@ UNIT_MW: Final = 10
 IDLE_SHARE: Final = 0.1
 """Power of a suspended host as a fraction of its idle power."""
 FLOOR_BELOW_TRIP_K: Final = 20
+BOOST_S: Final = 15.0
+SENSOR_SPAN_K: Final = 25
+"""Distance from the reference to a sensor's own limit. Prices rise in the last 40 %, or 10 K."""
 SHARED: Final = 8
 """Maximum oversubscription of a node's power. Auctions divide the power among jobs."""
 LEARN_FROM: Final = 0.3
@@ -31,9 +34,22 @@ RESISTANCE_RANGE: Final = 25.0
 """Maximum factor between the initial and the learned thermal resistance."""
 
 
+def sensor_settings(heat: HeatConfig) -> HeatSettings:
+    """Returns the settings that depend on the sensor and its limits."""
+    trip_c = float(heat.trip_c)
+    return HeatSettings(
+        trip_c=trip_c,
+        reference_c=trip_c - SENSOR_SPAN_K if heat.uses_sensor_limits else float(heat.reference_c),
+        is_modelled=heat.simulated,
+        distress_floor_c=trip_c - FLOOR_BELOW_TRIP_K,
+        # A CPU enforces its own limit, but not a configured one.
+        boost_s=BOOST_S if heat.uses_sensor_limits else 0.0,
+    )
+
+
 def node_settings(heat: HeatConfig, *, idle_mw: int, full_mw: int) -> HeatSettings:
     """Returns the settings of a node that draws from `idle_mw` to `full_mw`."""
-    base = HeatSettings()
+    base = sensor_settings(heat)
     idle, full = max(idle_mw, 1) / UNIT_MW, max(full_mw, idle_mw + 1) / UNIT_MW
     size = (full - idle) / base.dynamic_w_max
     resistance = (heat.peak_c - heat.inlet_c) / full
@@ -41,9 +57,6 @@ def node_settings(heat: HeatConfig, *, idle_mw: int, full_mw: int) -> HeatSettin
     capacity = (DIE_TAU_S / DIE_SHARE + SINK_TAU_S / (1 - DIE_SHARE)) / resistance
     return msgspec.structs.replace(
         base,
-        trip_c=float(heat.trip_c),
-        reference_c=float(heat.reference_c),
-        distress_floor_c=float(heat.trip_c - FLOOR_BELOW_TRIP_K),
         resistance_k_per_w=resistance,
         resistance_min_k_per_w=resistance / RESISTANCE_RANGE,
         resistance_max_k_per_w=resistance * RESISTANCE_RANGE,

@@ -11,6 +11,9 @@ C·slope) distinguishes fan failure from added load within seconds.
 
 If a reading is NaN, out of range, or stuck despite a power change, the model T_in + R·P replaces it
 and `trusted` is False.
+
+R_die and C are unknown for a real sensor (`is_modelled` is False). The slope and the fan check then
+come from `TemperatureTrend`, and a constant reading is believed.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from math import inf, isfinite, log, nan
 from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.numeric import BoolLike, Number, at_least, at_most, low_pass
+from maxwell.heat.temperature_trend import TemperatureTrend
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -41,6 +45,8 @@ STUCK_S: Final = 10.0
 POWER_FILTER_S: Final = 2.4
 INLET_FILTER_S: Final = 5.0
 RESISTANCE_FILTER_S: Final = 30.0
+SENSOR_LEAD_K_MAX: Final = 2.0
+"""The most that a prediction may add to a real sensor's temperature."""
 RISE_K_MIN: Final = 0.1
 """Floor on the die-to-inlet temperature difference when estimating resistance."""
 
@@ -91,7 +97,9 @@ class ThermalEstimate:
         "_power_then_w",
         "_settings",
         "_sink_c",
+        "_sink_slope",
         "_stuck_s",
+        "_trend",
         "inlet_c",
         "power_w",
         "ready",
@@ -107,6 +115,8 @@ class ThermalEstimate:
         self._counters = counters
         self._at_ms = 0
         self._sink_c = 0.0
+        self._sink_slope = 0.0
+        self._trend: TemperatureTrend | None = None
         self._fault_s = 0.0
         self._stuck_s = 0.0
         self._last_raw = inf
@@ -147,9 +157,20 @@ class ThermalEstimate:
         before = self._sink_c
         self._sink_c = low_pass(before, sink, dt, settings.filter_s)
         slope = (self._sink_c - before) / dt
-        self.slope_k_per_s = low_pass(self.slope_k_per_s, slope, dt, settings.slope_filter_s)
-        self.t_hat_c = self.t_c + settings.lead_s * self.slope_k_per_s
-        self._learn(dt)
+        self._sink_slope = low_pass(self._sink_slope, slope, dt, settings.slope_filter_s)
+        if self._trend is None:
+            self.slope_k_per_s = self._sink_slope
+            self.t_hat_c = self.t_c + settings.lead_s * self.slope_k_per_s
+            is_failing = self._learn(dt) and self._has_resistance_jumped()
+        else:
+            self._trend.update(now_ms / 1_000, self.t_c, self.power_w)
+            self.slope_k_per_s = self._trend.slope_k_per_s
+            is_urgent = 0 < self.time_to_trip_s() < settings.distress_horizon_s
+            lead_k = min(settings.lead_s * self.slope_k_per_s, SENSOR_LEAD_K_MAX)
+            self.t_hat_c = self.t_c + (lead_k if is_urgent else 0.0)
+            self._learn(dt)
+            is_failing = self._trend.defies_throttling
+        self._fault_s = self._fault_s + dt if is_failing else 0.0
         return dt
 
     def _restart(self, now_ms: int, t_c: float, sink_c: float) -> None:
@@ -157,6 +178,9 @@ class ThermalEstimate:
         self.t_c = t_c
         self.t_hat_c = t_c
         self._sink_c = sink_c
+        self._sink_slope = 0.0
+        if not self._settings.is_modelled:
+            self._trend = TemperatureTrend(self._settings)
         self.slope_k_per_s = 0.0
         self._fault_s = 0.0
         self.ready = True
@@ -169,7 +193,7 @@ class ThermalEstimate:
             self.trusted = False
             # Fail safe: a missing reading must never lower the estimate.
             return max(model, self.t_c) if self.ready else model
-        if t_c != self._last_raw:
+        if t_c != self._last_raw or not self._settings.is_modelled:
             self._last_raw = t_c
             self._power_then_w = self.power_w
             self._stuck_s = 0.0
@@ -195,24 +219,23 @@ class ThermalEstimate:
         """
         return self.resistance_k_per_w * abs(self.power_w - self._power_then_w)
 
-    def _learn(self, dt_s: float) -> None:
-        """Updates the steady-state thermal resistance and checks for fan failure."""
+    def _learn(self, dt_s: float) -> bool:
+        """Updates the steady-state thermal resistance; returns whether it is measurable."""
         settings = self._settings
         rise = self.t_c - self.inlet_c
         if not self.trusted or rise <= 0 or self.power_w <= settings.suspend_w * 2:
-            self._fault_s = 0.0
-            return
-        if abs(self.slope_k_per_s) < 0.05:
+            return False
+        if abs(self._sink_slope) < 0.05:
             measured = measured_resistance(settings, rise, self.power_w)
             share = dt_s / (RESISTANCE_FILTER_S + dt_s)
             # At low power, other heat sources inflate the apparent resistance.
             if self.power_w >= settings.learn_from_w or measured < self.resistance_k_per_w:
                 self.resistance_k_per_w += (measured - self.resistance_k_per_w) * share
-        momentary = self.momentary_resistance()
-        failing = cooling_fails(
-            settings, momentary, self.resistance_k_per_w, self.inlet_c, self.power_w
-        )
-        self._fault_s = self._fault_s + dt_s if failing else 0.0
+        return True
+
+    def _has_resistance_jumped(self) -> bool:
+        now, learnt = self.momentary_resistance(), self.resistance_k_per_w
+        return bool(cooling_fails(self._settings, now, learnt, self.inlet_c, self.power_w))
 
     def momentary_resistance(self) -> float:
         """Returns the instantaneous thermal resistance in K/W, capped at the configured maximum.
@@ -221,6 +244,16 @@ class ThermalEstimate:
         """
         rise_k = self.t_c - self.inlet_c
         return momentary_resistance(self._settings, rise_k, self.power_w, self.slope_k_per_s)
+
+    def expect_rise(self, now_ms: int) -> None:
+        """Records added load that the metered power may not show."""
+        if self._trend is not None:
+            self._trend.expect_rise(now_ms / 1_000)
+
+    @property
+    def is_boosting(self) -> bool:
+        """Whether throttling still has time to contain the heat of added load."""
+        return self._trend is not None and self._trend.is_boosting
 
     @property
     def fan_failed(self) -> bool:
@@ -249,7 +282,7 @@ class ThermalEstimate:
         line = left / self.slope_k_per_s
         resistance = self.momentary_resistance()
         equilibrium = self.inlet_c + resistance * self.power_w
-        if equilibrium <= settings.trip_c:
+        if equilibrium <= settings.trip_c or not settings.is_modelled:
             return line
         tau = resistance * settings.capacity_j_per_k
         curve = tau * log((equilibrium - self.t_c) / (equilibrium - settings.trip_c))

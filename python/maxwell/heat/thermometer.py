@@ -2,34 +2,61 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.host_sensors import Thermometer
+from maxwell.energy import HostPaths
+from maxwell.heat import host_sensors
+from maxwell.heat.host_load import HostLoad
+from maxwell.heat.host_sensors import Thermometer, processor_thermometer, sensor_reader, usable
 from maxwell.heat.simulated_cpu import SimulatedCpu
+from maxwell.heat.temperature_filter import READING_C_MAX, READING_C_MIN
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.config.schema import HeatConfig
 
+HOST: Final = HostPaths()
+SEARCH_MS: Final = 5_000
+"""Interval between searches for sensors while no CPU driver provides a reading."""
+REFRESH_MS: Final = 60_000
+"""The interval otherwise, which finds a socket that appeared after the first."""
+
 
 class TemperatureSource:
     """The temperature source of a node's thermal controller.
 
+    A controller has one trip point, but each sensor has its own limit. Readings are therefore
+    shifted to keep their margin: 77 °C with a limit of 98 °C reads as 69 °C with a trip point of
+    90 °C. This also lets peers with different CPUs compare their temperatures.
+
     Args:
-        heat: temperature limits for the simulation.
-        read: reads a real sensor in °C; None selects simulation.
+        heat: the sensor and its limits.
+        read: replaces the configured sensor; returns °C.
 
     Attributes:
         simulated_cpu: the simulated CPU, if any.
-        name: the real sensor's name, if any.
+        offset_k: the true temperature minus the latest reading.
+
+    Raises:
+        EnergyError: MX1402 if the configured sensor provides no reading.
     """
 
     def __init__(
         self, heat: HeatConfig, read: Callable[[], float] | None, *, idle_mw: int, full_mw: int
     ) -> None:
+        if read is None and not heat.simulated:
+            read = sensor_reader(heat.sensor, is_required=not heat.log_only)
+        self._heat = heat
         self._read = read
-        self.name = read.name if isinstance(read, Thermometer) else None
+        self._load = HostLoad(HOST)
+        self._searched_ms = 0
+        path = host_sensors.SYS_CLASS if heat.sensor == "auto" else Path(heat.sensor)
+        self._is_on_host = isinstance(read, Thermometer) and path.is_relative_to(HOST.sysfs)
+        self._path = path
+        self._was_usable = True
+        self.offset_k = 0.0
         self.simulated_cpu: SimulatedCpu | None = None
         if read is None:
             self.simulated_cpu = SimulatedCpu(
@@ -39,8 +66,34 @@ class TemperatureSource:
                 start_w=idle_mw / 1_000,
             )
 
+    @property
+    def name(self) -> str | None:
+        """The real sensor's name, if any."""
+        return self._read.name if isinstance(self._read, Thermometer) else None
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether no CPU sensor has been found yet."""
+        return isinstance(self._read, Thermometer) and not self._read.sensors
+
+    @property
+    def warning(self) -> str | None:
+        """Any doubt about the selected sensor or its limit."""
+        if not isinstance(self._read, Thermometer):
+            return None
+        return self._read.warning(None if self._heat.uses_sensor_limits else self._heat.trip_c)
+
+    @property
+    def has_cpu_driver(self) -> bool:
+        """Whether the readings come from the CPU itself."""
+        return isinstance(self._read, Thermometer) and self._read.has_cpu_driver
+
+    def has_load_risen(self, now_ms: int) -> bool:
+        """Returns whether the sensor is this host's, and the host has just become busier."""
+        return self._is_on_host and self._load.has_risen(now_ms)
+
     def read(self, now_ms: int, power_w: float) -> float:
-        """Returns the temperature in °C, or NaN if the sensor is unreadable.
+        """Returns the shifted temperature in °C, or NaN if the sensor is unreadable.
 
         Args:
             now_ms: monotonic time.
@@ -49,4 +102,24 @@ class TemperatureSource:
         if self.simulated_cpu is not None:
             return self.simulated_cpu.advance(now_ms, power_w)
         assert self._read is not None, "expected a sensor when the CPU is not simulated"
-        return self._read()
+        if not isinstance(self._read, Thermometer):
+            return self._read()
+        sensors = self._read = self._search(now_ms, self._read)
+        heat = self._heat
+        t_c, limit_c = (
+            sensors.nearest_limit() if heat.uses_sensor_limits else (sensors(), heat.trip_c)
+        )
+        self._was_usable = usable(t_c)
+        if not self._was_usable:
+            return t_c
+        self.offset_k = float(limit_c - heat.trip_c)
+        return min(max(t_c - self.offset_k, READING_C_MIN), READING_C_MAX)
+
+    def _search(self, now_ms: int, current: Thermometer) -> Thermometer:
+        """Returns the sensors to read, looking for better ones when a search is due."""
+        interval_ms = REFRESH_MS if current.has_cpu_driver and self._was_usable else SEARCH_MS
+        if current.rank is None or now_ms - self._searched_ms < interval_ms:
+            return current
+        self._searched_ms = now_ms
+        found = processor_thermometer(self._path)
+        return found if found.supersedes(current) else current

@@ -8,12 +8,14 @@ many energy credits the node issues and, where the host allows, the CPU quota.
 
 from __future__ import annotations
 
-from math import isfinite
+from math import inf, isfinite
 from typing import Final
 
 from maxwell.heat.numeric import Number, at_least, at_most, low_pass
 
 LOOK_AHEAD_S: Final = 3.0
+SENSOR_LOOK_AHEAD_K_MAX: Final = 1.0
+"""Limit on extrapolation from a real sensor, whose jump after a load step does not continue."""
 THROTTLE_MARGIN_K: Final = 2.5
 """Margin below the trip point at which throttling starts; half covers sensor error."""
 RELEASE_K: Final = 6.0
@@ -30,11 +32,13 @@ class Guard:
 
     Args:
         dynamic_w_max: the cap when not throttled, which is the lowest cap that allows full speed.
+        is_modelled: whether the temperature is simulated, and so changes smoothly.
     """
 
-    __slots__ = ("_at_ms", "_dynamic_w_max", "_slope", "_t_c", "_trip_c", "cap_w")
+    __slots__ = ("_at_ms", "_dynamic_w_max", "_slope", "_slope_max", "_t_c", "_trip_c", "cap_w")
 
-    def __init__(self, trip_c: float, dynamic_w_max: float) -> None:
+    def __init__(self, trip_c: float, dynamic_w_max: float, *, is_modelled: bool = True) -> None:
+        self._slope_max = inf if is_modelled else SENSOR_LOOK_AHEAD_K_MAX / LOOK_AHEAD_S
         self._trip_c = trip_c
         self._dynamic_w_max = dynamic_w_max
         self._at_ms = NEVER_MS
@@ -66,7 +70,7 @@ class Guard:
         before = self._t_c
         self._t_c = low_pass(before, t_c, dt, FILTER_S)
         self._slope = low_pass(self._slope, (self._t_c - before) / dt, dt, SLOPE_FILTER_S)
-        over = over_threshold_k(self._t_c, self._slope, self._trip_c)
+        over = over_threshold_k(self._t_c, min(self._slope, self._slope_max), self._trip_c)
         if over > 0:
             self.cap_w = throttled_cap_w(at_most(self.cap_w, load_w), over, dt)
         elif self.braking and self._t_c < self._trip_c - RELEASE_K:

@@ -83,6 +83,13 @@ class Ledger:
         self._sums.minted = self._book.minted
         self._sums.minted_by_line[line] = self.minted(line) + credits
 
+    def mint_for_gpus(self, account: str, credits: int) -> None:
+        """Extends a default power cap by `credits`, and pays them to an account."""
+        self.mint(credits, line="power")
+        self.fund_account(account, credits)
+        self._sums.cap_uj += credits
+        self._sums.gpu_minted += credits
+
     def minted(self, line: MintLine) -> int:
         """Returns the total credits minted in one category."""
         return self._sums.minted_by_line.get(line, 0)
@@ -526,7 +533,7 @@ class Ledger:
                 code="MX1304",
             )
 
-    def close(self, process: ProcessId, slot: SlotLike | None) -> int:
+    def close(self, process: ProcessId, slot: SlotLike | None, *, owed: int = 0) -> int:
         """Posts a process's final charges and refunds its unspent credits to its account.
 
         The refund includes any balance, reservation or deposit left when a worker was killed, and
@@ -536,6 +543,7 @@ class Ledger:
         Args:
             process: the owner of the lease.
             slot: the process's shared-memory counters, or None if it never had any.
+            owed: unpaid GPU energy, which is burned from the unspent credits as far as they go.
 
         Returns:
             The credits refunded.
@@ -547,6 +555,8 @@ class Ledger:
         lease = self._require_open_lease(process)
         if slot is not None:
             self.settle(process, slot)
+        if owed:
+            self._burn_for_host(process, min(owed, self.lease_balance(process)))
         left = self.lease_balance(process)
         self._refund(("lease", process), lease, left, kind="return")
         if self.lease_balance(process) != 0:
@@ -577,6 +587,22 @@ class Ledger:
             why = "no lease" if lease is None else "a closed lease"
             raise LedgerError(f"process {process!r} has {why}")
         return lease
+
+    def burn_from_account(self, process: ProcessId, credits: int) -> None:
+        """Pays for a process's GPU energy from its account, bypassing its spendable balance.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        self.lease(process, lease.account, credits)
+        lease.granted -= credits
+        self._burn_for_host(process, credits)
+
+    def _burn_for_host(self, process: ProcessId, credits: int) -> None:
+        self._book.post(("lease", process), BURNED, credits, kind="burn")
+        self._leases[process].host_burned += credits
 
     def _to_commons(self, process: ProcessId, credits: int, *, kind: str) -> None:
         self._book.post(("lease", process), COMMONS, credits, kind=kind)
@@ -705,7 +731,7 @@ class Ledger:
         return credits
 
     def settle_inference(self, process: ProcessId, held: int, *, burned: int, premium: int) -> bool:
-        """Charges a process for an inference run by the host and refunds the remainder.
+        """Charges a process for a hosted inference or for GPU energy, and refunds the remainder.
 
         Args:
             process: the process that requested the inference.

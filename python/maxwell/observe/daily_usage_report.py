@@ -29,6 +29,7 @@ CSV_HEADER: Final = (
     "payer",
     "reserved_credits",
     "basic_income_credits",
+    "gpu_joules",
 )
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 """Leading characters that make a spreadsheet treat a cell as a formula."""
@@ -60,6 +61,7 @@ def csv_text(days: Sequence[AccountDay]) -> str:
                 *map(_escape_formula, (day.node, day.holder, day.payer)),
                 day.reserved_credits,
                 day.basic_income_credits,
+                _decimal(day.gpu_uj, 6),
             )
         )
     written = text.getvalue()
@@ -104,6 +106,8 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
     if any(row.reserved_credits for row in rows):
         cells = [joules(row.reserved_credits) for row in rows]
         columns.insert(4, Column(title="reserved", cells=cells, rank=1))
+    if any(row.gpu_uj for row in rows):
+        columns.insert(3, Column(title="of it GPU", cells=[joules(r.gpu_uj) for r in rows], rank=2))
     for title in ("node", "holder"):
         cells = [short_name(getattr(row, title)) for row in rows]
         if any(cells):

@@ -112,6 +112,12 @@ RULES: Final = {
 }
 
 
+START_RULE: Final = (
+    "A job fails if it cannot be started, for example because its program, its funds or a "
+    "published port is unavailable."
+)
+
+
 UNFINISHED_RULE: Final = (
     "The run was killed or is still in progress, so it has no final bill or report. The values "
     "below come from the last sample in `events.jsonl`."
@@ -172,7 +178,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
 def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanation:
     """Explains a process's outcome from its record and history."""
     spending, income = _rates(process, history)
-    if process.metered_by or process.vm:
+    if process.metered_by or process.vm or process.gpu:
         rule, facts = (
             explain_linux_process.rule(process),
             explain_linux_process.what_happened(process),
@@ -203,7 +209,7 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
         exit_code=process.exit_code,
         lived_ns=process.died_ns - process.born_ns,
         died_ns=process.died_ns if history.died_ns is None else history.died_ns,
-        rule=rule,
+        rule=START_RULE if process.cause == "start_failed" else rule,
         what_happened=tuple(facts),
         counterfactuals=tuple(alternatives),
         costs=_costs(process),

@@ -5,7 +5,12 @@ from __future__ import annotations
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from maxwell.observe.explain_linux_process import counterfactuals, energy_method, peak_memory
+from maxwell.observe.explain_linux_process import (
+    counterfactuals,
+    energy_method,
+    gpu_lines,
+    peak_memory,
+)
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import joules, price, uncertainty
 from maxwell.observe.status_text import exit_text
@@ -48,17 +53,22 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         accuracy = accuracy_text(basis.provenance, basis.interval_ppm, PPM)
     is_released = process.metered_by and process.erased_bits
     released = f", {format_bytes(process.erased_bits // 8)} released" if is_released else ""
+    cpu_uj = process.energy_uj - process.gpu_uj
+    label = "CPU: " if process.gpu else ""
     lines = [
         f"{process.name} {exit_text(process, after=format_duration(lifetime_ns))}",
-        f"used {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
+        f"{label}used {joules(cpu_uj)} ({accuracy}) in {_usage_text(process)}; "
         f"peak memory {peak_memory(process)}{released}",
         *([f"energy: {energy_method(process)}"] if basis else []),
+        *gpu_lines(process.gpu, process.energy_uj),
         *call_lines(process),
         f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "
         f"conservation {'ok' if is_conserved else 'FAILED'}",
     ]
     if process.vm and process.uncollected_uj:
         lines.append(f"overrun: the VM exceeded its balance by {joules(process.uncollected_uj)}")
+    if process.gpu and process.uncollected_uj:
+        lines.append(f"overrun: the job exceeded its balance by {joules(process.uncollected_uj)}")
     if process.prior is not None:
         lines.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
     if process.energy_max_uj is not None and (process.prior or process.models):

@@ -9,6 +9,7 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.records.events import read_events
+from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
@@ -115,6 +116,7 @@ def _record(spawn_event: Event | None, exit_event: Event, totals: dict[str, int]
         "replies": msgspec.convert(
             exit_event.fields.get("replies"), ReplyRecord | None, strict=False
         ),
+        "gpu": msgspec.convert(exit_event.fields.get("gpu"), GpuBill | None, strict=False),
         "unsupported_calls": (),
         "died_ns": 0 if spawn_event is None else exit_event.t_ns - spawn_event.t_ns,
     }

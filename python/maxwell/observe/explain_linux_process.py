@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Final
 from maxwell.observe.loop_format import loop_text
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import format_elapsed, joules
+from maxwell.records.model_bill import GPU_SOURCE
 from maxwell.records.reply_record import audited_label
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
+    from maxwell.records.gpu_bill import GpuBill
     from maxwell.records.run_metrics import ProcessRecord
 
 
@@ -66,23 +68,36 @@ _LOOP_RULE: Final = (
 )
 
 
+_GPU_RULE: Final = (
+    "A command pays for its GPUs' energy above idle, even while it is paused. It receives SIGTERM "
+    "when only its shutdown reserve is left, and is killed five seconds later or as soon as its "
+    "funds run out. Under a power cap, it is frozen while in debt, and killed if the debt keeps "
+    "growing."
+)
+
+
 def rule(process: ProcessRecord) -> str:
     """Returns the general rule that ended a command."""
     if process.cause == "loop":
         return _LOOP_RULE
     if process.cause == "results_missing":
         return _RESULTS_RULE
+    if process.gpu is not None and process.cause in {"budget_exhausted", "energy_max"}:
+        return _GPU_RULE
     return (RULES | _VM_RULES if process.vm else RULES)[process.outcome]
 
 
 def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
+    if process.died_ns <= process.born_ns and not (process.energy_uj or process.prior):
+        return [f"The command did not run ({process.reason}).", *describe_model_calls(process)]
     lifetime = format_elapsed(process.died_ns - process.born_ns)
-    used, rent = joules(process.energy_uj), joules(process.rent_credits)
+    used, rent = joules(process.energy_uj - process.gpu_uj), joules(process.rent_credits)
     meter = f" (metered by {process.metered_by})" if process.metered_by else ""
+    if process.cpu_ns or not process.energy_uj:  # Only the energy outlasts a power failure.
+        used += f" in {format_elapsed(process.cpu_ns)} of CPU time"
     facts = [
-        f"The command ran for {lifetime} and used {used} in {format_elapsed(process.cpu_ns)} of "
-        f"CPU time, including child processes{meter}.",
+        f"The command ran for {lifetime} and used {used}, including child processes{meter}.",
         f"Its peak memory was {peak_memory(process)}, and it paid {rent} of "
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
@@ -92,6 +107,7 @@ def what_happened(process: ProcessRecord) -> list[str]:
         facts.insert(0, f"It ran `{command}` in a VM with image {vm.image}{backend}.")
     if process.energy_basis is not None:
         facts.append(f"Energy: {energy_method(process)}.")
+    facts += [f"{line}." for line in gpu_lines(process.gpu, process.energy_uj)]
     if process.erased_bits:
         facts.append(_erasure_text(process))
     if process.uncollected_uj:
@@ -113,7 +129,27 @@ def peak_memory(process: ProcessRecord) -> str:
 def energy_method(process: ProcessRecord) -> str:
     """Says how a process's energy was determined, and what a command's figure leaves out."""
     assert process.energy_basis is not None, "BUG: the record has no energy basis"
-    return process.energy_basis.method + ("; GPU not counted" if process.metered_by else "")
+    omits_gpu = process.metered_by and process.gpu is None
+    if omits_gpu and any(GPU_SOURCE in model.energy_source for model in process.models):
+        return f"{process.energy_basis.method}; GPU counted only for model calls"
+    return process.energy_basis.method + ("; GPU not counted" if omits_gpu else "")
+
+
+def gpu_lines(bill: GpuBill | None, total_uj: int) -> list[str]:
+    """Describes the cards' part of a command's energy, `total_uj`, if it has cards."""
+    if bill is None:
+        return []
+    labels = [f"NVML, ±{joules(bill.interval_uj)}", "unverified on hardware"]
+    if bill.shared_cards:
+        labels.append("shared with other processes")
+    if bill.gaps:
+        labels.append(f"{bill.gaps:,} {'gap' if bill.gaps == 1 else 'gaps'} in the readings")
+    if bill.estimated_uj:
+        labels.append(f"{joules(bill.estimated_uj)} estimated")
+    return [
+        f"GPU: {joules(bill.energy_uj)} above idle ({', '.join(labels)}), making "
+        f"{joules(total_uj)} in total; reserve for stopping {joules(bill.reserve_uj)}"
+    ]
 
 
 def _erasure_text(process: ProcessRecord) -> str:
@@ -177,6 +213,8 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         return []
     if process.energy_max_uj is not None and process.used_uj * 10 >= process.energy_max_uj * 9:
         return ["Increase `--energy-max` to let the command run longer."]
+    if process.gpu is not None:
+        return []  # Unpaid energy hides the spending rate, and the exit reason names the limit.
     extra_credits = process.paid_credits
     texts = [
         "Budget: doubling the budget would add about "

@@ -228,7 +228,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Power by measurement source",
-                "Uncertainty is up to a factor of two if modelled, and ±10 % for hardware counters",
+                "Uncertainty is up to a factor of 17 if modelled, and ±10 % for hardware counters",
                 {"{{provenance}}": "sum by (provenance) (rate(maxwell_metered_joules_total#[@]))"},
                 "watt",
                 8,

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
+import msgspec
+
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.model_call_format import ModelCallReplay
 from maxwell.records.events import as_integer, read_events
+from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.reply_record import ReplyRecord, count_event
 from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, ProcessRecord
 
@@ -42,6 +45,7 @@ class _ProcessReplay:
         self.exit_code: int | None = None
         self.has_exited = False
         self.replies: ReplyRecord | None = None
+        self.gpu: GpuBill | None = None
         self.calls = ModelCallReplay()
 
     def apply_event(self, event: Event) -> None:
@@ -98,6 +102,7 @@ class _ProcessReplay:
                 self.counters["beliefs_refused"] += event.integer("count")
             case "died":
                 self.has_exited = True
+                self.gpu = msgspec.convert(event.fields.get("gpu"), GpuBill | None, strict=False)
                 self.texts |= {key: event.text(key) for key in ("outcome", "cause", "reason")}
                 self.times_ns[1] = max(event.t_ns, self.times_ns[0])
                 for key in COUNTER_FIELDS:
@@ -175,6 +180,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         vm=None,
         replies=replay.replies,
         loop=None,
+        gpu=replay.gpu,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,

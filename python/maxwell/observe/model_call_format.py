@@ -13,6 +13,7 @@ import msgspec
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import (
     ESTIMATE_SOURCE,
+    GPU_SOURCE,
     REGISTERED_PROVIDER,
     Bill,
     CallRecord,
@@ -61,7 +62,7 @@ def call_lines(process: ProcessRecord) -> list[str]:
     if overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd)):
         cause = "the provider reported more usage"
         if any(model.overrun_uj and is_local_server(model.energy_source) for model in models):
-            cause = "the model server used more CPU time"
+            cause = "the model server used more energy"
         lines.append(f"{overrun}, because {cause} than was reserved")
     return lines + _omissions(served)
 
@@ -86,7 +87,8 @@ def _omissions(models: Sequence[ModelBill]) -> list[str]:
         if tokens:
             noun = "token" if tokens == 1 else "tokens"
             omitted.append(f"the energy of {tokens:,} input {noun}, {cause}")
-    if any(is_local_server(m.energy_source) and m.provider != REGISTERED_PROVIDER for m in models):
+    sources = [m.energy_source for m in models if m.provider != REGISTERED_PROVIDER]
+    if any(is_local_server(source) and GPU_SOURCE not in source for source in sources):
         omitted.append("any GPU energy of the model server")
     return [f"not counted: {'; '.join(omitted)}"] if omitted else []
 

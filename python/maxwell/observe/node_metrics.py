@@ -36,6 +36,11 @@ _ACCOUNT: Final[Mapping[str, tuple[Kind, str, Callable[[AccountMetrics], str]]]]
         "Metered energy of an account's processes",
         lambda a: _micro(a.used.energy_uj),
     ),
+    "gpu_joules_total": (
+        "counter",
+        "GPU energy of an account's processes",
+        lambda a: _micro(a.used.gpu_uj),
+    ),
     "cpu_seconds_total": (
         "counter",
         "CPU time of an account's processes",
@@ -67,6 +72,11 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
         "counter",
         "Metered energy of a process, including host work on its behalf",
         lambda p: _micro(p.energy_uj),
+    ),
+    "gpu_joules_total": (
+        "counter",
+        "Energy that a process's GPUs used above idle",
+        lambda p: _micro(0 if p.gpu is None else p.gpu.energy_uj),
     ),
     "paid_credits_total": (
         "counter",
@@ -177,6 +187,12 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             _micro,
         ),
         *_single_metric(
+            "gpu_joules_total",
+            "counter",
+            "Energy that assigned GPUs used above idle",
+            _micro(snapshot.gpu_uj),
+        ),
+        *_single_metric(
             "unattributed_joules",
             "gauge",
             "Metered energy not attributed to any consumer",
@@ -244,6 +260,12 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
             "gauge",
             "Processes paused until they are funded",
             str(snapshot.paused),
+        ),
+        *_single_metric(
+            "user_paused_processes",
+            "gauge",
+            "Processes paused until a user resumes them",
+            str(snapshot.paused_by_user),
         ),
         *_table(
             "process",

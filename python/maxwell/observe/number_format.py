@@ -7,6 +7,7 @@ Quantities have three significant digits so that columns align. For running text
 from __future__ import annotations
 
 from itertools import pairwise
+from math import ceil
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -132,10 +133,13 @@ def format_elapsed(ns: int) -> str:
 def uncertainty(ratio: float) -> str:
     """Formats the relative half-width of an uncertainty interval.
 
-    >>> uncertainty(0.4), uncertainty(1)
-    ('±40 %', 'within a factor of two')
+    >>> uncertainty(0.4), uncertainty(1), uncertainty(7)
+    ('±40 %', 'within a factor of two', 'within a factor of 8')
     """
-    return "within a factor of two" if ratio >= 1 else f"±{share(ratio)}"
+    if ratio < 1:
+        return f"±{share(ratio)}"
+    factor = ceil(round(1 + ratio, 2))
+    return f"within a factor of {'two' if factor == 2 else factor}"
 
 
 def share(ratio: float) -> str:

@@ -38,6 +38,9 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     plain["lived_ms"] = (process.died_ns - process.born_ns) // 1_000_000
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
     del plain["prior"]  # only a daemon restarts processes
+    del plain["gpu"]
+    if process.gpu is not None:
+        plain["gpu_uj"] = process.gpu_uj
     return {
         name: escape_formula(value) if isinstance(value, str) else value
         for name, value in plain.items()

@@ -46,6 +46,12 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     if any(p.node for p in processes):
         nodes = [p.node or "–" for p in processes]
         columns.insert(2, Column(title="node", cells=nodes, rank=0, justify="left"))
+    if any(p.ports for p in processes):
+        ports = [",".join(f"{x.host_port}->{x.port}" for x in p.ports) or "–" for p in processes]
+        columns.insert(-1, Column(title="ports", cells=ports, rank=1, justify="left"))
+    if any(p.gpus for p in processes):
+        cards = [",".join(uuid[:12] for uuid in p.gpus) or "–" for p in processes]
+        columns.insert(-1, Column(title="GPUs", cells=cards, rank=2, justify="left"))
     if width is None:
         columns.append(_command_column(processes, None))
         return plain_lines(columns, None)
@@ -145,6 +151,8 @@ def state(process: Process) -> str:
     """Returns a process's state, or its outcome if it has exited."""
     if process.outcome is None and process.vm_state in _ON_DISK_LABELS:
         return _ON_DISK_LABELS[process.vm_state]
+    if process.awaits_gpus and not process.paused:
+        return "waiting for GPUs"
     return outcome_label(process) or state_label(process.state, paused=process.paused)
 
 

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table, short_name
+from maxwell.observe.explain_linux_process import gpu_lines
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import (
     bits,
@@ -30,8 +31,9 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit
     from maxwell.observe.report import Report
     from maxwell.observe.status_text import ExitInfo
+    from maxwell.records.heat_view import HeatView
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
-    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
+    from maxwell.records.status_snapshot import NodeView, ProcessView
 
 
 OUTCOME_STYLES: Final = {
@@ -197,6 +199,8 @@ def summary(
         f" + expired {joules(credits.expired)}",
     )
     for process in record.processes:
+        for line in gpu_lines(process.gpu, process.energy_uj):
+            grid.add_row("GPUs", Text(process.name + line.removeprefix("GPU")))
         if lines := call_lines(process):
             grid.add_row("models", Text(f"{process.name}: " + "\n".join(lines)))
     if power is not None:
@@ -253,7 +257,9 @@ def head_line(parts: Sequence[tuple[str, str]], *, width: int) -> Text:
 def heat_text(heat: HeatView) -> str:
     """Formats a node's temperature, marking simulated values."""
     shown = "n/a" if heat.temperature_mc is None else f"{heat.temperature_mc / 1_000:.0f} °C"
-    return f"{shown} simulated" if heat.simulated else shown
+    if heat.simulated:
+        shown += " simulated"
+    return f"{shown} (log only)" if heat.log_only else shown
 
 
 def live_columns(

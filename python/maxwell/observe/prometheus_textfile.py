@@ -13,8 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
+    from maxwell.records.heat_view import HeatView
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
-    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
+    from maxwell.records.status_snapshot import NodeView, ProcessView
 
 WRITE_INTERVAL_NS: Final = 1_000_000_000
 _J: Final = 1e6
@@ -59,6 +60,9 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
     if view.heat is not None:
         lines += _heat_lines(view.heat)
     lines += _process_counters(processes)
+    if samples := [({"process": p.name}, _value(p, "gpu_uj")) for p in processes if p.gpu_uj]:
+        text = "Energy that a process's GPUs used above idle"
+        lines += metric_lines("maxwell_process_gpu_joules_total", "counter", text, samples)
     inference_uj = sum(process.inference_uj for process in processes)
     if inference_uj:
         proof_uj = sum(process.proof_uj for process in processes)

@@ -41,7 +41,7 @@ def state_label(state: str, *, paused: bool = False) -> str:
     >>> state_label("ready"), state_label("blocked"), state_label("broke")
     ('running', 'sleeping', 'outbid')
     """
-    return "paused" if paused and state == "broke" else LABELS.get(state, state)
+    return "paused" if paused and state in {"broke", "pending"} else LABELS.get(state, state)
 
 
 def outcome_label(process: ExitInfo) -> str:

@@ -7,6 +7,7 @@ import os
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -43,6 +44,7 @@ LOCAL_PREFIX: Final = "trial"
 class _ClusterNode(msgspec.Struct):
     state: str
     cells: int
+    gpus: int = 0
 
 
 def run_race(
@@ -143,7 +145,9 @@ class Race:
             node = await stack.enter_async_context(self._client or temporary)
             budget_uj = None if config.account else config.budget_uj
             account = RaceAccount(node, config.account or unique, budget_uj)
-            slots = config.parallel or await _count_slots(node, config)
+            sizes = await _node_sizes(node, config)
+            config = _fit_to_gpus(config, sizes)
+            slots = config.parallel or _count_slots(config, sizes)
             outputs = None if run_dir is None else OutputFiles(run_dir)
 
             def publish(result: RaceResult) -> None:
@@ -162,6 +166,12 @@ class Race:
                 outputs=outputs,
                 on_update=publish,
             )
+            if config.resident < min(self._config.resident, len(config.trials)):
+                controller.warn(
+                    "gpus",
+                    f"--gpus: the cards hold only {config.resident} of {len(config.trials)} trials "
+                    "at once, so a later trial starts only when another exits or is stopped",
+                )
             if self._is_interrupted:
                 controller.end("interrupted")
             await account.open()
@@ -189,15 +199,29 @@ def _save(controller: RaceController, run_dir: RunDirectory) -> None:
         controller.warn("save", f"failed to write to {run_dir.path}: {error.strerror}")
 
 
-async def _count_slots(node: AsyncNode, config: RaceConfig) -> int:
-    """Returns how many trials fit on the cores that the race can use."""
-    cells = [(await node.info()).cells]
+async def _node_sizes(node: AsyncNode, config: RaceConfig) -> list[_ClusterNode]:
+    """Returns the cores and cards of the nodes that the race can use."""
     if config.job.get("carry"):
         with suppress(MaxwellError):  # The node is not in a cluster.
             peers = await node.ask(requests.ApiRequest("GET", f"{API}/nodes", list[_ClusterNode]))
-            cells = [peer.cells for peer in peers if peer.state == "up"]
+            return [peer for peer in peers if peer.state == "up"]
+    info = await node.info()
+    return [_ClusterNode("up", info.cells, info.usable_gpus)]
+
+
+def _fit_to_gpus(config: RaceConfig, sizes: Sequence[_ClusterNode]) -> RaceConfig:
+    """Limits the resident trials to those that can have cards, which a paused trial keeps."""
+    if not (gpus := config.job.get("gpus")):
+        return config
+    # Without enough cards, the node refuses the first trial and says why.
+    places = max(1, sum(size.gpus // gpus for size in sizes))
+    return replace(config, resident=min(config.resident, places))
+
+
+def _count_slots(config: RaceConfig, sizes: Sequence[_ClusterNode]) -> int:
+    """Returns how many trials fit on the cores."""
     cores = config.job.get("cores") or 1
-    return max(1, sum(1 if cores == "all" else count // cores for count in cells))
+    return max(1, sum(1 if cores == "all" else size.cells // cores for size in sizes))
 
 
 def _check_local_files(config: RaceConfig) -> None:

@@ -7,6 +7,7 @@ import math
 import time
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.schema import GPU_FLOAT_UJ
 from maxwell.errors import InsufficientEnergy
 from maxwell.race import stopping
 from maxwell.race.diagnostics import pause_reason
@@ -141,6 +142,7 @@ class RaceController:
         await self._give_up()
         assigned: list[Trial] = []
         idle = {number for number in self._turns if stopping.is_idle(self._trials[number])}
+        idle |= {number for number in self._turns if self._trials[number].awaits_gpus}
         while len(self._turns) - len(idle) < self._slots and (turn := await self._next_turn(idle)):
             assigned.append(self._trials[turn.trial])
             self._begin(turn)
@@ -159,6 +161,7 @@ class RaceController:
         is_full = resident >= self._config.resident or (resident and not self._has_free_memory)
         evicted = self._worst_stalled() if is_full else None
         may_start = not self._is_out_of_funds and (not is_full or evicted is not None)
+        may_start = may_start and not any(self._trials[number].awaits_gpus for number in idle)
         turn = self._policy.next_turn(self._turns, idle=idle, may_start=may_start)
         if turn is not None and self._trials[turn.trial].turn is None:
             self._state.started.append(self._trials[turn.trial])
@@ -240,7 +243,8 @@ class RaceController:
 
     async def _survey(self) -> None:
         """Refreshes paused trials, keeps the running ones funded and publishes the state."""
-        await self._account.refill(FLOAT_UJ_PER_SLOT * self._slots)
+        cards_uj = (self._config.job.get("gpus") or 0) * GPU_FLOAT_UJ
+        await self._account.refill((cards_uj or FLOAT_UJ_PER_SLOT) * self._slots)
         paused = self._paused()
         statuses = (
             {status.name: status for status in await self._node.processes()} if paused else {}

@@ -119,6 +119,11 @@ class Trial:
         return self.was_refused or is_waiting
 
     @property
+    def awaits_gpus(self) -> bool:
+        """Whether the trial is queued for cards, which a paused trial of any race may hold."""
+        return self.job is not None and self.job.status.awaits_gpus
+
+    @property
     def mean_call_uj(self) -> int:
         """The mean energy of the trial's model calls; 0 without any."""
         bills = () if self.job is None else self.job.status.models
@@ -219,6 +224,7 @@ class Trial:
 
         terms = self._terms(name, config.budget_uj // JUDGE_BUDGET_DIVISOR)
         terms["deadline"] = config.judge_timeout
+        terms["gpus"] = None  # It would wait forever for the cards of the trial that it scores.
         argv = ("sh", "-c", self.spec.judge)
         async with self.submitting:
             judge = self.judge = await Job.submit(self._context.node, argv, terms, on_output)

@@ -4,7 +4,7 @@ A receipt maps component keys to maps from field key to value. To add a field or
 it here with the next free key and document it in docs/reference/receipts.md. Readers ignore unknown
 keys, so additions need no version change. Never reuse a key.
 
-Components 16 to 24 are in use.
+Components 16 to 25 are in use.
 """
 
 from __future__ import annotations
@@ -154,9 +154,24 @@ REPLIES: Final = Component(
 )
 """The fields of a `ReplyRecord`. A receipt has this component only if the process has one."""
 
+GPU: Final = Component(
+    25,
+    "gpu",
+    (
+        Field(1, "gpu_cards", "", "text"),
+        Field(2, "gpu_energy_uj", "uJ", "now"),
+        Field(3, "gpu_estimated_uj", "uJ", "now"),
+        Field(4, "gpu_interval_uj", "uJ", "now"),
+        Field(5, "gpu_reserve_uj", "uJ", "now"),
+        Field(6, "gpu_gaps", "gaps", "now"),
+        Field(7, "gpu_shared_cards", "cards", "now"),
+    ),
+)
+"""The fields of a `GpuBill`, if the process has one. A crash can lose the last unpaid reading."""
+
 COMPONENTS: Final = (METERS, CREDITS, ENERGY, PRICES, ERASURE, INFORMATION, OUTBOUND, INFERENCE)
 """The components that every receipt has."""
-BY_KEY: Final = {component.key: component for component in (*COMPONENTS, REPLIES)}
+BY_KEY: Final = {component.key: component for component in (*COMPONENTS, REPLIES, GPU)}
 _KEYS: Final = {
     key: {field.name: field.key for field in component.fields} for key, component in BY_KEY.items()
 }

@@ -81,12 +81,16 @@ class BatchState(msgspec.Struct, frozen=True, kw_only=True):
     """SHA-256 of the segment's event log so far."""
     books: dict[str, int] | None = None
     """The ledger's credit totals; set only if the batch has a receipt for every live process."""
+    gpu_minted: int = 0
+    """The part of the minted total in `books` that a default power cap added for GPUs."""
 
     def to_map(self) -> Encodable:
         """Returns the CBOR map to embed in the batch statement."""
         fields: dict[int, Encodable] = {0: self.events_bytes, 1: self.events_hash}
         if self.books is not None:
             fields[2] = {key: self.books[name] for key, name in LEDGER_TOTAL_KEYS.items()}
+        if self.gpu_minted:
+            fields[3] = self.gpu_minted
         return fields
 
 
@@ -157,6 +161,7 @@ def read_batch_state(value: Value, *, what: str) -> BatchState:
         events_bytes=unsigned(fields, 0, what=what),
         events_hash=byte_string(fields, 1, what=what, size=HASH_BYTES),
         books=books,
+        gpu_minted=unsigned(fields, 3, what=what) if 3 in fields else 0,
     )
 
 

@@ -14,12 +14,13 @@ from maxwell.errors import BadReceipt
 from maxwell.receipts.cbor import Encodable, Value, decode, encode
 from maxwell.receipts.fields import (
     BY_KEY,
+    COMPONENTS,
     CREDITS,
     ENERGY,
     FIRST_COMPONENT,
+    GPU,
     PAID_IN,
     PAID_OUT,
-    REPLIES,
 )
 
 if TYPE_CHECKING:
@@ -162,7 +163,7 @@ def _decode_components(fields: dict[int, Value], what: str) -> ReceiptValues:
     found: ReceiptValues = {}
     for key, component in BY_KEY.items():
         values = fields.get(key)
-        if component is REPLIES and key not in fields:
+        if key not in fields and component not in COMPONENTS:
             continue
         if not isinstance(values, dict):
             raise BadReceipt(f"{what}: missing component {component.name!r}", code="MX1602")
@@ -202,6 +203,9 @@ def check_sums(receipt: Receipt, *, what: str) -> None:
             f"{what}: energy mismatch: metered {receipt.energy('energy_uj')} uJ, burned {burned}, "
             f"uncollected {uncollected}"
         )
+    gpu_uj = receipt.value(GPU.key, GPU.key_of("gpu_energy_uj"))
+    if receipt.ending is not None and gpu_uj > receipt.energy("energy_uj"):
+        raise BadReceipt(f"{what}: GPU energy of {gpu_uj} uJ exceeds the metered energy")
     if receipt.credits("escrow") + receipt.credits("bond") > receipt.credits("balance"):
         raise BadReceipt(f"{what}: escrow and bond exceed the balance")
     if receipt.to_ns < receipt.from_ns:

@@ -69,6 +69,8 @@ class LedgerCounters(msgspec.Struct):
     income_paid: int = 0
     cap_uj: int = 0
     """Total energy that the power cap has allowed so far, including idle power."""
+    gpu_minted: int = 0
+    """The `power` credits that a default power cap has added for GPUs."""
 
 
 class Lease(msgspec.Struct, array_like=True):
@@ -98,7 +100,7 @@ class Lease(msgspec.Struct, array_like=True):
     """The portion of `requests_held` that is not yet settled."""
     requests_paid: int = 0
     host_burned: int = 0
-    """Credits burned by the host on inferences and proofs for this process."""
+    """Credits burned by the host on inferences, proofs and GPUs for this process."""
     host_premium: int = 0
     stakes_lost: int = 0
     staked: int = 0

@@ -17,6 +17,8 @@ MODELS_MAX: Final = 200
 OTHERS: Final = "(others)"
 LOCAL_SERVER_SOURCE: Final = "server CPU time"
 """Prefix of the `energy_source` of calls to a metered model server."""
+GPU_SOURCE: Final = "plus GPU energy above idle"
+"""A label in that source if the server's cards were metered too."""
 REGISTERED_PROVIDER: Final = "maxwell"
 """The `provider` of calls to registered transformers, which the gateway runs itself."""
 ESTIMATE_SOURCE: Final = "ecologits"
@@ -26,6 +28,11 @@ ESTIMATE_SOURCE: Final = "ecologits"
 def is_local_server(energy_source: str) -> bool:
     """Returns whether energy was metered from the CPU time of a local model server."""
     return energy_source.startswith(f"{LOCAL_SERVER_SOURCE} at ")
+
+
+def labelled_source(energy_source: str, labels: Iterable[str]) -> str:
+    """Appends the labels that a model server's energy source does not have yet."""
+    return ", ".join(dict.fromkeys([*energy_source.split(", "), *labels]))
 
 
 class Loop(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,10 +172,14 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
 
-        The source and refusal strings come from `later`, unless they are empty there.
+        The source and refusal strings come from `later`, unless they are empty there. A model
+        server's source keeps the labels of both bills.
         """
         sums = {name: getattr(self, name) + getattr(later, name) for name in _SUMMED}
         texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
+        if is_local_server(self.energy_source) and is_local_server(later.energy_source):
+            labels = self.energy_source.split(", ")[1:]
+            texts["energy_source"] = labelled_source(later.energy_source, labels)
         return msgspec.structs.replace(self, **sums, **texts)
 
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import logging
 import os
 import re
 from contextlib import suppress
@@ -41,7 +40,6 @@ RECORDS_DIR: Final = "records"
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
 
-_log = logging.getLogger(__name__)
 
 UNSAFE: Final = re.compile(r"[^A-Za-z0-9._+-]")
 CSV_COLUMNS: Final = (
@@ -157,7 +155,9 @@ class RunDirectory:
         except ConfigError:
             self.release()
             raise
-        _log.info("run directory %s", self.path)
+        import logging  # Clients import this module only for its file names.
+
+        logging.getLogger(__name__).info("run directory %s", self.path)
 
     def clear(self, *, has_events: bool = True) -> None:
         """Deletes the previous run's files, after checking again that Maxwell wrote them.

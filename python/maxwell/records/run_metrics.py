@@ -13,6 +13,7 @@ from msgspec.structs import force_setattr
 
 from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.exit_causes import Cause, cause_of_old_record
+from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import Loop, ModelBill
@@ -50,7 +51,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int
     """Metered energy, equal to the burned credits plus `uncollected_uj`."""
     uncollected_uj: int
-    """Energy that the process could not pay for: a time slice, or an inference or VM overrun."""
+    """Energy that the process could not pay for: a slice, or an inference, GPU or VM overrun."""
     paid_credits: int
     """Total spent on energy, premium, rent, erasure tax, admission and outbound requests."""
     earned_credits: int
@@ -139,10 +140,17 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Set if the process was paid for a language model's reply, or failed an audit."""
     loop: Loop | None = None
     """The loop that the command's model calls were in at the end."""
+    gpu: GpuBill | None = None
+    """Set if the process is a command that was assigned GPUs."""
 
     def __post_init__(self) -> None:
         if not self.cause:
             force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
+
+    @property
+    def gpu_uj(self) -> int:
+        """The portion of `energy_uj` that GPUs used."""
+        return 0 if self.gpu is None else self.gpu.energy_uj
 
     @property
     def used_uj(self) -> int:
@@ -168,6 +176,7 @@ OPTIONAL_FIELDS: Final = (
     "vm",
     "replies",
     "loop",
+    "gpu",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 
@@ -214,6 +223,8 @@ def exit_event_fields(process: ProcessRecord) -> dict[str, object]:
     fields: dict[str, object] = {name: getattr(process, name) for name in EXIT_EVENT_FIELDS}
     if process.replies is not None:
         fields["replies"] = msgspec.structs.asdict(process.replies)
+    if process.gpu is not None:
+        fields["gpu"] = msgspec.structs.asdict(process.gpu)
     return {"process": process.name, **fields}
 
 

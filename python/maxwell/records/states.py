@@ -15,6 +15,9 @@ values correspond to state codes 1 to 5 in the process's shared-memory counters.
 Outcome = Literal["finished", "bankrupt", "trapped", "out_of_memory", "deadline", "killed", "lost"]
 """How a process ended."""
 
+Role = Literal["owner", "holder"]
+"""The author of a request: the node's owner, or the holder of a grant."""
+
 OUTCOME_EXIT_CODES: Final[dict[Outcome, int]] = {
     "bankrupt": 120,
     "deadline": 124,

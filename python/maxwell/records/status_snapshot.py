@@ -9,6 +9,7 @@ import msgspec
 
 from maxwell.energy import NO_ENERGY, EnergySplit
 from maxwell.records.exit_causes import Cause
+from maxwell.records.heat_view import HeatView
 from maxwell.records.ledger_types import Credits
 from maxwell.records.states import Outcome, ProcessState
 
@@ -52,31 +53,16 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None = None
     """The process's own exit code, if it has exited with one."""
     paused: bool = False
-    """Whether the process is paused until it is funded."""
+    """Whether the process is paused until it is funded or resumed."""
     model_uj: int = 0
     """Estimated energy of the process's model API calls; not included in `energy_uj`."""
+    gpu_uj: int = 0
+    """The portion of `energy_uj` that GPUs used."""
 
     @property
     def total_energy_uj(self) -> int:
         """Metered energy plus the estimated energy of the process's model API calls."""
         return self.energy_uj + self.model_uj
-
-
-class HeatView(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot of the node's thermal state at the end of an epoch."""
-
-    temperature_mc: int | None
-    """Filtered temperature in millidegrees Celsius; None without a valid sensor reading."""
-    predicted_mc: int | None
-    """Temperature predicted 20 s ahead, which determines the price."""
-    reserve_ppm: int
-    """The auction's reserve price."""
-    cap_ppm: int
-    """Fraction of the power cap that is currently issued as credits, in parts per million."""
-    simulated: bool
-    """Whether the temperature is modelled from metered power instead of read from a sensor."""
-    sensor: str | None = None
-    """The sensor name, such as `k10temp Tdie`."""
 
 
 class NodeView(msgspec.Struct, frozen=True, kw_only=True):

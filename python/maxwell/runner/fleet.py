@@ -50,6 +50,7 @@ def run_fleet(
     streams: GuestStreams | None = None,
     on_progress: Callable[[str], None] | None = None,
     on_warning: Callable[[str, str], None] | None = None,
+    on_notice: Callable[[str], None] | None = None,
 ) -> Report:
     """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
 
@@ -67,6 +68,7 @@ def run_fleet(
         streams: the caller's standard streams, for a single-process fleet.
         on_progress: called with each step of building a VM's image or template.
         on_warning: called with the name of a running process and each new warning about it.
+        on_notice: called with each line that the user needs, such as a published port's address.
 
     Raises:
         ConfigError: the fleet or directory is invalid. No process has started.
@@ -88,6 +90,7 @@ def run_fleet(
         streams=streams,
         on_progress=on_progress,
         on_warning=on_warning,
+        on_notice=on_notice,
     )
 
 
@@ -117,6 +120,7 @@ def execute_fleet(
     streams: GuestStreams | None = None,
     on_progress: Callable[[str], None] | None = None,
     on_warning: Callable[[str, str], None] | None = None,
+    on_notice: Callable[[str], None] | None = None,
 ) -> Report:
     """Implements `run_fleet`. `started` is called with the runner before any process starts."""
     config = priced_fleet(
@@ -138,6 +142,8 @@ def execute_fleet(
         journal.on_progress = on_progress
     if on_warning is not None:
         journal.on_warning = on_warning
+    if on_notice is not None:
+        journal.on_notice = on_notice
     enable_receipts(journal, out)
     try:
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)

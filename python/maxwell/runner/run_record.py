@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.records.run_metrics import REPORT_SCHEMA, CellRecord, RunRecord
 from maxwell.version import __version__
 
@@ -33,6 +35,8 @@ def finish_run(
     credits = engine.economy.totals({})
     entries = engine.processes.by_name.values()
     processes = tuple(entry.record() for entry in entries)
+    gpu_interval_uj = sum(process.gpu.interval_uj for process in processes if process.gpu)
+    reading = replace(reading, interval_uj=reading.interval_uj + gpu_interval_uj)
     uncollected = sum(process.uncollected_uj for process in processes)
     conserved = (
         credits.conserved

@@ -22,8 +22,10 @@ _PTMX: Final = os.makedev(5, 2)
 """The master side of every pseudoterminal. Opening it again creates a new terminal."""
 
 
-def output_mode() -> int:
+def output_mode(*, has_terminal: bool) -> int:
     """Returns the `OutputMode` flags of this process's standard output and error."""
+    if has_terminal:
+        return OutputMode.CONTROLLING_TERMINAL | OutputMode.STDERR_IS_STDOUT
     flags = {
         OutputMode.STDOUT_IS_TERMINAL: os.isatty(1),
         OutputMode.STDERR_IS_TERMINAL: os.isatty(2),
@@ -104,7 +106,7 @@ class StandardOutput(Endpoint):
 
 
 class Connection(Endpoint):
-    """A connection to a host service.
+    """A connection to a host service, or from a client of the guest.
 
     Attributes:
         is_durable: whether the peer is another process, so that the connection outlives a pause.
@@ -128,6 +130,28 @@ class Connection(Endpoint):
 
     def close(self) -> None:
         self._socket.close()
+
+
+class Refusal(Endpoint):
+    """A connection that discards its input, so that the client's writes do not fail."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = Connection(connection)
+        self.fd = self._connection.fd
+
+    def read(self, size: int) -> bytes:
+        if self._connection.read(size):
+            raise BlockingIOError
+        return b""
+
+    def write(self, data: bytearray) -> int:
+        return self._connection.write(data)
+
+    def close_write(self) -> None:
+        self._connection.close_write()
+
+    def close(self) -> None:
+        self._connection.close()
 
 
 class Files(Endpoint):

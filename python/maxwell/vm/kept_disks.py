@@ -1,8 +1,9 @@
 """Creates, keeps and expires the directories that hold VMs' disks.
 
 The engine locks a directory's record while its job lives. A directory without that lock is *kept*,
-so a crash needs no cleanup to preserve it. Keeping writes no data, because the host's disk may be
-full: it renames the record, whose modification time then starts the retention period.
+so a crash needs no cleanup to preserve it. Keeping needs no space, because the host's disk may be
+full: it renames the record, whose modification time then starts the retention period. Ages come
+from a `NodeClock`, so a step of the system clock deletes nothing.
 """
 
 from __future__ import annotations
@@ -23,14 +24,19 @@ from typing import Final, NamedTuple
 import msgspec
 
 from maxwell.util.file_locks import is_locked
+from maxwell.vm.disk.retention_clock import update_clock
 from maxwell.vm.storage import vm_directory
 
 RETENTION_DAYS: Final = 7
 GROUP_DISKS_MAX: Final = 8
 """The disks kept for one restarting job, which could otherwise fill the host's disk."""
 SIZED_GROUP_DISKS_MAX: Final = 256
-"""The same for a group with a size limit. Every VM start reads the record of every disk."""
+"""The same for a group with a size limit. A sweep reads the record of every disk."""
 _RETENTION_S: Final = RETENTION_DAYS * 86_400
+_SWEEP_INTERVAL_S: Final = 300
+"""Shorter than the daemon's interval, so that none of its sweeps is skipped."""
+_SWEPT: Final = "disks.swept"
+"""Has the time of the last sweep. Keeping a disk deletes it, because a group may then be full."""
 _LIVE: Final = "job.json"
 _KEPT: Final = "kept.json"
 
@@ -57,7 +63,12 @@ class KeptDisk(NamedTuple):
 
     path: Path
     owner: DiskOwner
-    expires_s: float
+    age_s: float
+
+    @property
+    def expires_s(self) -> float:
+        """The earliest Unix time at which the retention period ends."""
+        return time.time() + _RETENTION_S - self.age_s
 
     def remove(self) -> None:
         shutil.rmtree(self.path, ignore_errors=True)
@@ -65,6 +76,8 @@ class KeptDisk(NamedTuple):
 
 class LiveDisk:
     """The disk directory of a running job.
+
+    Its runner flushes the record in `prepare_disk`, so that the engine's loop does not wait.
 
     Raises:
         OSError: the directory cannot be created.
@@ -87,7 +100,8 @@ class LiveDisk:
 
     def keep(self) -> bool:
         """Releases the directory; returns False, and deletes it, if it has nothing to recover."""
-        is_kept = _keep(self.path)
+        if is_kept := _keep(self.path):
+            update_clock(self.path.parent)
         self.release()
         return is_kept
 
@@ -123,7 +137,7 @@ def disks_directory() -> Path:
 
 def kept_disks() -> list[KeptDisk]:
     """Returns the kept disks, newest first, including those that a crash has just left."""
-    disks: list[KeptDisk] = []
+    found: list[tuple[Path, DiskOwner, float]] = []
     for path in _directories():
         with suppress(OSError):
             if not is_locked(path / _LIVE):
@@ -132,25 +146,39 @@ def kept_disks() -> list[KeptDisk]:
             with suppress(OSError, ValueError, msgspec.ValidationError):
                 if record.name == _KEPT or not is_locked(record):
                     owner = msgspec.convert(json.loads(record.read_bytes()), DiskOwner)
-                    disks.append(KeptDisk(path, owner, record.stat().st_mtime + _RETENTION_S))
-    return sorted(disks, key=lambda disk: -disk.expires_s)
+                    found.append((path, owner, record.stat().st_mtime))
+    if not found:
+        return []
+    clock = update_clock(disks_directory())
+    # The clock advances between calls, so ask for the newest first to preserve the order.
+    found.sort(key=lambda row: -row[2])
+    disks = (KeptDisk(path, owner, clock.age_s(kept_s)) for path, owner, kept_s in found)
+    return sorted(disks, key=lambda disk: disk.age_s)
 
 
 def expire_disks() -> None:
-    """Deletes the disks that have expired or exceed their group's limit."""
-    now_s, counts, sizes = time.time(), Counter[str](), Counter[str]()
+    """Deletes the disks that have expired or exceed their group's limit, if a sweep is due."""
+    swept = disks_directory().with_name(_SWEPT)
+    with suppress(OSError):
+        if abs(time.time() - swept.stat().st_mtime) < _SWEEP_INTERVAL_S:
+            return
+    if not (directories := _directories()):
+        return
+    with suppress(OSError):
+        swept.touch()
+    clock, counts, sizes = update_clock(disks_directory()), Counter[str](), Counter[str]()
     for disk in kept_disks():
         counts[group := disk.owner.group] += 1
         count_max = GROUP_DISKS_MAX
         if (bytes_max := disk.owner.group_bytes_max) is not None:
             sizes[group] += _allocated_bytes(disk.path)
             count_max = SIZED_GROUP_DISKS_MAX if sizes[group] <= bytes_max else 1
-        if disk.expires_s < now_s or (group and counts[group] > count_max):
+        if disk.age_s > _RETENTION_S or (group and counts[group] > count_max):
             disk.remove()
-    for path in _directories():  # An interrupted creation or removal leaves no record.
+    for path in directories:  # An interrupted creation or removal leaves no record.
         with suppress(OSError):
             has_record = (path / _LIVE).exists() or (path / _KEPT).exists()
-            if not has_record and path.stat().st_mtime + _RETENTION_S < now_s:
+            if not has_record and clock.age_s(path.stat().st_mtime) > _RETENTION_S:
                 shutil.rmtree(path)
 
 
@@ -175,4 +203,6 @@ def _keep(path: Path) -> bool:
     with suppress(OSError):
         os.utime(path / _LIVE)
         (path / _LIVE).rename(path / _KEPT)
+    with suppress(OSError):
+        path.parent.with_name(_SWEPT).unlink()
     return True

@@ -9,18 +9,20 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.errors import VmError
 from maxwell.executor.confine.bubblewrap_sandbox import VARIABLES, Confinement
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.executor.guest_environment import API_VARIABLE, PACKAGE_DIRECTORY, REPORT_VARIABLE
+from maxwell.executor.job_listeners import NO_LISTENERS
 from maxwell.gateway.bypass_detection import gateway_variables, retained_keys
 from maxwell.units import format_bytes
 from maxwell.util.write_back.git.active_paths import GIT_VARIABLES
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.images.boot_files import boot_files
-from maxwell.vm.images.process import process_variables, resolve_process
+from maxwell.vm.images.process import interactive_command, process_variables, resolve_process
 from maxwell.vm.images.store import resolve_image
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.monitors.selection import backend_for_checkpoint, select_backend
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.executor.confine.network import NetworkPolicy
+    from maxwell.executor.job_listeners import ListenerSpec
     from maxwell.vm.images.store import Image
     from maxwell.vm.spec import Backend, Progress
 
@@ -99,7 +102,7 @@ def prepare_vm(
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
     image = resolve_image(spec.image, progress)
-    resolve_process(image, spec.command, spec.user)  # Fails before a template is built.
+    resolve_process(image, _command(image, spec), spec.user)  # Fails before a template is built.
     disk_bytes = spec.disk_max_bytes >> 20 << 20
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), disk_bytes, progress)
     template = ensure_template(machine, sandbox, progress)
@@ -130,6 +133,10 @@ def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
     return PreparedVm(machine, image, "", checked_bubblewrap())
 
 
+def _command(image: Image, spec: ProcessConfig) -> tuple[str, ...]:
+    return interactive_command(image, spec.command) if spec.tty else spec.command
+
+
 def _machine(
     backend: Backend,
     image: Image,
@@ -153,7 +160,7 @@ def _machine(
 
 
 def _check_host_memory(memory_mib: int) -> None:
-    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
+    host_bytes = physical_memory_bytes()
     if memory_mib << 20 > host_bytes:
         raise VmError(
             f"the VM needs {format_bytes(memory_mib << 20)} of memory, but this machine has "
@@ -173,8 +180,10 @@ def wrap(
     gateway_address: GatewayAddress | None,
     network: NetworkPolicy | None,
     sockets: Mapping[str, str],
-    disk: Path | None = None,
+    disk: Path,
+    listeners: ListenerSpec = NO_LISTENERS,
     checkpoint: Path | None = None,
+    is_dormant: bool = False,
 ) -> VmLaunch:
     """Returns the runner for a command. The arguments are those of `Confinement.wrap`.
 
@@ -194,7 +203,10 @@ def wrap(
     if spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
     if spec.directory_id or spec.guest_folder:
-        shares = (msgspec.structs.replace(shares[0], free_bytes_min=_FREE_BYTES_MIN), *shares[1:])
+        first = msgspec.structs.replace(
+            shares[0], free_bytes_min=_FREE_BYTES_MIN, has_quota=spec.is_tenant
+        )
+        shares = (first, *shares[1:])
     gateway_port = gateway_address.port if gateway_address else 0
     proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
     services = Services(
@@ -206,9 +218,11 @@ def wrap(
     # The host's PATH does not describe the image.
     names = {*VARIABLES} - {"PATH"} | {*confinement.env}
     passed = {name: value for name, value in environ.items() if name in names}
-    passed = confinement.blank_keys(passed, network)
+    passed = dict(confinement.blank_keys(passed, network))
+    if spec.tty and "TERM" not in confinement.env:
+        passed["TERM"] = "xterm"  # The image may not describe the host's terminal.
     writable = [share.guest for share in shares if not share.read_only]
-    process = resolve_process(prepared.image, spec.command, spec.user, writable)
+    process = resolve_process(prepared.image, _command(prepared.image, spec), spec.user, writable)
     account, directory = process.account, process.directory or shares[0].guest
     variables = process_variables(prepared.image, account, passed, confinement.env)
     variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": directory}
@@ -222,6 +236,7 @@ def wrap(
         memory_max_bytes=spec.memory_max_bytes,
         gateway_port=gateway_port,
         proxy_ports=tuple(proxy_ports),
+        has_terminal=spec.tty,
     )
     runner_spec = RunnerSpec(
         machine=prepared.machine,
@@ -229,7 +244,8 @@ def wrap(
         command=command,
         shares=shares,
         services=services,
-        disk=str((disk or vm_directory() / "disks" / os.urandom(8).hex()).absolute()),
+        listeners=listeners,
+        disk=str(disk.absolute()),
         base_cache=str(vm_directory() / "directories"),
         warnings=process.warnings,
         template=prepared.template,
@@ -239,7 +255,7 @@ def wrap(
     return VmLaunch(
         argv=(sys.executable, "-I", "-S", "-c", _RUNNER, *map(str, packages)),
         environ={name: value for name, value in os.environ.items() if _is_for_runner(name)},
-        runner_spec=encode_json(Launch(runner_spec)),
+        runner_spec=encode_json(Launch(runner_spec, is_dormant=is_dormant)),
         memory_max=(prepared.machine.memory_mib + MONITOR_MIB) << 20,
     )
 

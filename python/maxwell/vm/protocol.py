@@ -21,6 +21,8 @@ WINDOW_BYTES: Final = 256 << 10
 """The number of bytes that may be sent on a stream before the receiver returns credit."""
 STDIN, STDOUT, STDERR, FILES = range(4)
 FIRST_CONNECTION: Final = 16
+FIRST_INBOUND: Final = 1 << 31
+"""The guest numbers its connections below this, and the host from here on."""
 GUEST_API: Final = 0
 """The service number of the guest API. Other services are numbered by their TCP port."""
 
@@ -48,6 +50,7 @@ class Kind(IntEnum):
     RESIZE = 22  # none; u16 rows and columns
     SYNC = 23  # 1 to repeat earlier changes. Requests one change set on the FILES stream.
     QUIESCE = 24  # the last frame before a snapshot
+    CONNECT = 25  # new stream; u16 loopback port, or 0 for an exec server
     USER = 31  # number of groups; u32 user, group and groups, then NUL-separated share paths
     # Guest to host.
     READY = 32  # protocol version. Answers WAKE.
@@ -74,6 +77,8 @@ class OutputMode(IntEnum):
     STDOUT_IS_TERMINAL = 1
     STDERR_IS_TERMINAL = 2
     STDERR_IS_STDOUT = 4
+    CONTROLLING_TERMINAL = 8
+    """All three streams are one terminal. Requires `STDERR_IS_STDOUT`."""
 
 
 _GUEST_PAYLOADS: Final[dict[int, int | None]] = {

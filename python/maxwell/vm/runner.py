@@ -27,7 +27,7 @@ import shutil
 import signal
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -36,7 +36,10 @@ import msgspec
 from maxwell.errors import GuestError, MaxwellError, ModuleError, VmError
 from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
 from maxwell.executor.exit_status import orphan_warning
+from maxwell.executor.job_listeners import open_listeners
 from maxwell.executor.supervisor_protocol import PACKET_BYTES_MAX, decode, encode
+from maxwell.util.durability import sync_path
+from maxwell.util.raw_terminal import raw_terminal
 from maxwell.vm import checkpoint
 from maxwell.vm.disk.directory import link_drives, prepare_disk
 from maxwell.vm.images.usage import hold_image, pin_image
@@ -56,7 +59,7 @@ SUSPEND_TIMEOUT_S: Final = 300
 IDLE_S: Final = 1.0
 """The interval at which a job in the background checks whether it may read the terminal."""
 STALLED_OUTPUT_TIMEOUT_S: Final = 5
-"""The time that a terminated job waits for a reader to accept its remaining output."""
+"""The time that a terminated job waits for a reader of its output, and any job for a client."""
 WARNING_SIGNAL: Final = signal.SIGPWR
 """The supervisor's request to send SIGTERM to every process in the guest."""
 REPORT_CHARACTERS_MAX: Final = 2_000
@@ -94,6 +97,7 @@ class Runner:
         self._spec = launch.spec
         self._command = launch.spec.command
         self._control = control
+        self._listeners = launch.listeners
         self._monitor = create_monitor(launch.spec.machine, launch.spec.sandbox)
         self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
@@ -104,12 +108,17 @@ class Runner:
     def run(self) -> int:
         """Returns the command's exit code or negated signal number."""
         launch = self._launch
+        while launch.is_dormant and self._read_request() != ("resume",):
+            pass
         if launch.connections is not None and self._read_request() != ("resume",):
             self._become_placeholder(launch)
         try:
             self._start()
             try:
-                return self._finish(self._serve())
+                # Ctrl-C reaches this process before the command starts and after it exits.
+                with raw_terminal() if self._command.has_terminal else nullcontext():
+                    result = self._serve()
+                return self._finish(result)
             except (MaxwellError, _SignalledError):
                 self._report_missing()
                 raise
@@ -129,6 +138,7 @@ class Runner:
 
     def _start(self) -> None:
         spec, state = self._spec, SessionState()
+        self._listeners = self._listeners or open_listeners(spec.listeners)
         hold_image(spec.machine.root)
         if spec.checkpoint:
             snapshot = Path(spec.checkpoint)
@@ -174,10 +184,11 @@ class Runner:
         """Boots or restores the VM, and wakes its agent."""
         spec, timeout = self._spec, ActiveTimeout(BOOT_TIMEOUT_S, "start")
         self._monitor.start(snapshot, timeout, prepare_disk(spec, snapshot))
-        self._session = Session(self._monitor, spec, self._command, state)
+        self._session = Session(self._monitor, spec, self._command, state, self._listeners)
         if spec.checkpoint:
             # The command stays frozen until WAKE, so it can never run twice from this state.
             Path(spec.checkpoint, checkpoint.MANIFEST).unlink()
+            sync_path(Path(spec.checkpoint))
             shutil.rmtree(spec.checkpoint, ignore_errors=True)
             self._session.restore(self._launch.connections)
         for number in _SIGNALS:
@@ -196,7 +207,9 @@ class Runner:
     def _serve(self) -> CommandExit:
         session = self._session
         while session.state.exit is None:
-            ready = session.poll(IDLE_S, (self._signals, self._control))
+            listeners = session.inbound.descriptors()
+            ready = session.poll(IDLE_S, (self._signals, self._control, *listeners))
+            session.inbound.accept(ready)
             if self._signals in ready:
                 self._forward_signals()
             if self._control in ready:
@@ -236,6 +249,7 @@ class Runner:
         if not (reason := session.state.files_error or session.write_failure):
             self.report("saved")
         self._drain_output()
+        self._drain_connections()
         if reason:
             raise VmError(
                 reason,
@@ -278,6 +292,19 @@ class Runner:
                     return
             if self._session.poll(STEP_S if timeout else IDLE_S, (self._signals,)):
                 self._take_signals()
+
+    def _drain_connections(self) -> None:
+        """Delivers the guest's last responses for as long as their clients keep reading."""
+        session, timeout = self._session, ActiveTimeout(STALLED_OUTPUT_TIMEOUT_S, "respond")
+        while session.inbound.has_output:
+            if timeout.has_expired():
+                self.report("warning", "closed a connection whose client had not read all its data")
+                return
+            before_bytes = session.delivered_bytes
+            if session.poll(STEP_S, (self._signals,)):
+                self._take_signals()
+            if session.delivered_bytes > before_bytes and not self._received & _TERMINATING:
+                timeout.restart()
 
     def _report_file_warnings(self) -> None:
         for text in self._session.transfer.take_warnings():
@@ -387,12 +414,13 @@ class Runner:
     def _become_placeholder(self, launch: Launch) -> NoReturn:
         """Executes a small program that starts this one again when the next request arrives."""
         report_fd = memory_file(encode(("vm", "suspended", launch.snapshot_bytes)))
-        launch = msgspec.structs.replace(launch, report_fd=report_fd)
+        launch = msgspec.structs.replace(launch, report_fd=report_fd, listeners=self._listeners)
         launch_fd = memory_file(checkpoint.encode_json(launch))
         for descriptor in (
             self._control,
             launch_fd,
             report_fd,
+            *self._listeners,
             *(launch.connections or {}).values(),
         ):
             os.set_inheritable(descriptor, True)

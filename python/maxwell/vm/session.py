@@ -13,15 +13,18 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.raw_terminal import window_size
 from maxwell.vm import protocol
 from maxwell.vm.channel import AgentChannel
 from maxwell.vm.disk.base_image import read_index
 from maxwell.vm.disk.directory import content_bytes_max, save_baselines
 from maxwell.vm.endpoints import Connection, Files, StandardInput, StandardOutput, output_mode
 from maxwell.vm.files.transfer import FileTransfer
+from maxwell.vm.inbound import Inbound
 from maxwell.vm.protocol import (
     FILES,
     FIRST_CONNECTION,
+    FIRST_INBOUND,
     STDERR,
     STDIN,
     STDOUT,
@@ -67,6 +70,9 @@ class SessionState(msgspec.Struct):
     streams: dict[int, StreamState] = {}
     deferred: bytes = b""
     files: bytes | None = None
+    accepts_inbound: bool = False
+    """Whether the agent knows CONNECT. The one in a version 1 checkpoint would exit."""
+    inbound_count: int = 0
 
 
 class Session:
@@ -78,7 +84,12 @@ class Session:
     """
 
     def __init__(
-        self, monitor: Monitor, spec: RunnerSpec, command: GuestCommand, state: SessionState
+        self,
+        monitor: Monitor,
+        spec: RunnerSpec,
+        command: GuestCommand,
+        state: SessionState,
+        listeners: Mapping[int, int] | None = None,
     ) -> None:
         self._monitor = monitor
         self._command = command
@@ -87,6 +98,7 @@ class Session:
         self.state: Final = state
         self.channel: Final = AgentChannel(monitor, state.deferred)
         self._streams = Streams(self.channel.send)
+        self.inbound: Final = Inbound(listeners or {}, self._streams, state, self.channel.send)
         self._disk = Path(spec.disk) if spec.machine.disk_bytes else None
         self._saved_state = b""
         # A guest without a disk has its files in memory.
@@ -101,6 +113,7 @@ class Session:
         if self._disk is not None:
             self.transfer.record_base(read_index(self._disk / BASE))
         self._save_baselines()
+        self.state.accepts_inbound = True
         command, send = self._command, self.channel.send
         entries = [(Kind.ARGUMENT, argument) for argument in command.argv]
         entries += [(Kind.VARIABLE, f"{name}={value}") for name, value in command.environ.items()]
@@ -113,7 +126,7 @@ class Session:
         send(Kind.USER, len(command.groups), struct.pack(f"<{len(ids)}I", *ids) + paths)
         for port in filter(None, (command.gateway_port, *command.proxy_ports)):
             send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
-        mode, umask = output_mode(), os.umask(0o077)
+        mode, umask = output_mode(has_terminal=command.has_terminal), os.umask(0o077)
         os.umask(umask)
         settings = protocol.START.pack(command.memory_max_bytes, umask)
         send(Kind.START, mode, settings + os.fsencode(command.cwd))
@@ -165,11 +178,8 @@ class Session:
 
     def resize(self) -> None:
         """Sends the size of the host's terminal, if there is one."""
-        for number in (STDOUT, STDERR):
-            with suppress(OSError):
-                columns, rows = os.get_terminal_size(number)
-                self.channel.send(Kind.RESIZE, 0, struct.pack("<HH", rows, columns))
-                return
+        if size := window_size():
+            self.channel.send(Kind.RESIZE, 0, struct.pack("<HH", *size))
 
     def sync_files(self) -> None:
         """Asks the guest for the files that have changed."""
@@ -187,6 +197,11 @@ class Session:
     def has_output(self) -> bool:
         """Whether standard output or error is still open."""
         return not self._streams.states.keys().isdisjoint((STDOUT, STDERR))
+
+    @property
+    def delivered_bytes(self) -> int:
+        """The data from the guest that this process has passed on."""
+        return self._streams.written_bytes
 
     def poll(self, timeout_s: float, others: Collection[int] = ()) -> set[int]:
         """Waits for I/O and handles it; returns the readable descriptors among `others`.
@@ -260,7 +275,9 @@ class Session:
     def _open(self, number: int, service: int) -> None:
         if number < FIRST_CONNECTION or number in self._streams.states:
             raise protocol_error(f"stream {number} is already open")
-        if len(self._streams.states) < CONNECTIONS_MAX:
+        if number >= FIRST_INBOUND:
+            raise protocol_error(f"stream {number} is reserved for the host")
+        if len(self._streams.states) - len(self.inbound.numbers) < CONNECTIONS_MAX:
             self._streams.add(number, self._services.connect(service), StreamState())
         else:
             self.channel.send(Kind.RESET, number)

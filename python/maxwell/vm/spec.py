@@ -8,7 +8,10 @@ from typing import Final, Literal
 
 import msgspec
 
-AGENT_PATH: Final = Path(__file__).with_name("bin") / "maxwell-vm-agent"
+from maxwell.executor.guest_environment import AGENT_PROGRAM
+from maxwell.executor.job_listeners import NO_LISTENERS, ListenerSpec
+
+AGENT_PATH: Final = Path(AGENT_PROGRAM)
 GUEST_RUNTIME: Final = "/run/maxwell"
 """The guest directory that holds `bin/maxwell`, `lib/maxwell_guest.py` and the API sockets."""
 DISK: Final = "disk"
@@ -87,6 +90,8 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
     """Gitignore patterns for further paths that are neither copied in nor written back."""
     free_bytes_min: int = 0
     """The space that the guest's changes must leave on the host's file system."""
+    has_quota: bool = False
+    """Whether a tenant uploaded the directory, so that results count towards its quota."""
 
 
 class Services(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +119,8 @@ class GuestCommand(msgspec.Struct, frozen=True, kw_only=True):
     uid: int = 0
     gid: int = 0
     groups: tuple[int, ...] = ()
+    has_terminal: bool = False
+    """Whether the standard streams are a controlling terminal."""
 
 
 class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,6 +132,7 @@ class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
     command: GuestCommand
     shares: tuple[Share, ...]
     services: Services
+    listeners: ListenerSpec = NO_LISTENERS
     disk: str = ""
     """The directory for the drives. The runner creates it, but never deletes it."""
     base_cache: str = ""
@@ -145,3 +153,7 @@ class Launch(msgspec.Struct, frozen=True):
     snapshot_bytes: int = 0
     report_fd: int | None = None
     """A descriptor that the placeholder left open."""
+    listeners: dict[int, int] = {}
+    """If this process suspended the VM, the service of each listening descriptor."""
+    is_dormant: bool = False
+    """Whether to wait for a request to resume before restoring the checkpoint."""

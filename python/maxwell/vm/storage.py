@@ -12,7 +12,9 @@ from maxwell.measurement_cache import load_measurement, store_measurement
 
 DIRECTORY_VARIABLE: Final = "MAXWELL_VM_DIR"
 _SETTLED_NS: Final = 50_000_000
-"""File times have a coarse resolution, so a file that is younger could change unnoticed."""
+"""File times advance with the timer tick, so a younger file could change unnoticed."""
+_COARSE_SETTLED_NS: Final = 2_000_000_000
+"""The same for file systems that store whole seconds."""
 
 
 def vm_directory() -> Path:
@@ -22,6 +24,11 @@ def vm_directory() -> Path:
     import platformdirs
 
     return Path(platformdirs.user_data_dir("maxwell"), "vm")
+
+
+def is_settled(ctime_ns: int, now_ns: int) -> bool:
+    """Returns whether any change to a file after `now_ns` must give it another change time."""
+    return now_ns - ctime_ns >= (_SETTLED_NS if ctime_ns % 10**9 else _COARSE_SETTLED_NS)
 
 
 def file_digest(path: Path) -> str:
@@ -36,8 +43,8 @@ def cached_digest(path: Path) -> str:
     key = f"{status.st_dev} {status.st_ino} {status.st_size} {status.st_ctime_ns}"
     digest = load_measurement("digest", key, str)
     if digest is None:
-        is_settled = time.time_ns() - status.st_ctime_ns > _SETTLED_NS
+        now_ns = time.time_ns()
         digest = file_digest(path)
-        if is_settled:
+        if is_settled(status.st_ctime_ns, now_ns):
             store_measurement("digest", key, digest)
     return digest

@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.vm.protocol import WINDOW_BYTES, Kind, protocol_error
+from maxwell.vm.protocol import FIRST_CONNECTION, WINDOW_BYTES, Kind, protocol_error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator
+    from collections.abc import Callable, Collection, Container, Iterator
 
     from maxwell.vm.protocol import Frame
 
 READ_BYTES: Final = 64 << 10
+_READ_BYTES_MIN: Final = 4 << 10
 
 
 class Endpoint:
@@ -62,6 +63,9 @@ class StreamState(msgspec.Struct):
     pending: bytearray = msgspec.field(default_factory=bytearray)
     has_received_eof: bool = False
     read_bytes: int = 0
+    is_reset: bool = False
+    """Whether the guest's end of a connection has gone. Its last data must not wait for the
+    endpoint, whose peer may be blocked in a write that only a reset can end."""
 
 
 class Streams:
@@ -75,6 +79,7 @@ class Streams:
         self._send = send
         self.states: dict[int, StreamState] = {}
         self.endpoints: dict[int, Endpoint] = {}
+        self.written_bytes = 0
 
     def add(self, number: int, endpoint: Endpoint, state: StreamState) -> None:
         self.states[number], self.endpoints[number] = state, endpoint
@@ -96,6 +101,7 @@ class Streams:
             state.credit += int.from_bytes(frame.payload, "little")
         elif frame.kind is Kind.RESET:
             state.is_reading = False
+            state.is_reset = frame.argument >= FIRST_CONNECTION
         if max(state.credit, len(state.pending) + state.consumed) > WINDOW_BYTES:
             raise protocol_error(f"stream {frame.argument} exceeded its window")
 
@@ -109,26 +115,30 @@ class Streams:
                 yield endpoint.fd, select.POLLOUT
 
     def serve(
-        self, readable: Container[int | None], writable: Container[int | None], *, may_read: bool
+        self, readable: Collection[int | None], writable: Container[int | None], *, may_read: bool
     ) -> None:
         """Moves data in both directions, and closes the streams that have ended."""
+        # Busy streams share one window per round, so that a quiet one waits for little data.
+        size = max(_READ_BYTES_MIN, min(WINDOW_BYTES // max(len(readable), 1), READ_BYTES))
         for number, state in list(self.states.items()):
             endpoint = self.endpoints[number]
-            if state.pending and endpoint.fd in writable:
+            if state.pending and (state.is_reset or endpoint.fd in writable):
                 self._write(number, state, endpoint)
+            if state.pending and state.is_reset:
+                self._stop_writing(number, state)
             if state.is_writing and state.has_received_eof and not state.pending:
                 state.is_writing = False
                 endpoint.close_write()
             wants_data = may_read and state.is_reading and state.credit
             if wants_data and endpoint.fd in readable and endpoint.can_read():
-                self._read(number, state, endpoint)
+                self._read(number, state, endpoint, size)
             if not (state.is_reading or state.is_writing):
                 del self.states[number]
                 self.endpoints.pop(number).close()
 
-    def _read(self, number: int, state: StreamState, endpoint: Endpoint) -> None:
+    def _read(self, number: int, state: StreamState, endpoint: Endpoint, size: int) -> None:
         try:
-            data = endpoint.read(min(state.credit, READ_BYTES))
+            data = endpoint.read(min(state.credit, size))
         except BlockingIOError:
             return
         except OSError:
@@ -144,12 +154,16 @@ class Streams:
         except BlockingIOError:
             return
         except OSError:
-            state.pending.clear()
-            state.is_writing = False
-            self._send(Kind.RESET, number, b"")
+            self._stop_writing(number, state)
             return
         del state.pending[:count]
         state.consumed += count
+        self.written_bytes += count
         if state.consumed >= WINDOW_BYTES // 4:
             self._send(Kind.CREDIT, number, state.consumed.to_bytes(4, "little"))
             state.consumed = 0
+
+    def _stop_writing(self, number: int, state: StreamState) -> None:
+        state.pending.clear()
+        state.is_writing = False
+        self._send(Kind.RESET, number, b"")

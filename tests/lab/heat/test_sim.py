@@ -7,7 +7,9 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from maxwell.config import HeatConfig
 from maxwell.errors import ConfigError
+from maxwell.heat.settings_scaling import sensor_settings
 from maxwell.lab.heat.sim.engine import SimConfig, Simulation
 from maxwell.lab.heat.sim.metric_targets import TIGHT, rounds_limit
 from maxwell.lab.heat.sim.metrics import HeatReport
@@ -59,6 +61,32 @@ def check(report: HeatReport) -> None:
         assert report.entry_age_p99_s <= 6
         assert report.in_degree_min is not None
         assert report.in_degree_min >= min(8, report.nodes - 2)
+
+
+@pytest.mark.parametrize("trip_c", [0, pytest.param(90, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("scenario", "seed"),
+    [("fan-death", 1)]
+    + [
+        pytest.param(scenario, seed, marks=pytest.mark.slow)
+        for scenario in ("fan-death", "fan-death-lossy", "overload", "gossip-off", "square-wave")
+        for seed in (101, 102)
+    ],
+)
+def test_settings_for_real_sensors_catch_fan_failures(
+    scenario: str, seed: int, trip_c: int
+) -> None:
+    config = sim_config(nodes=10, scenario=scenario, policy="ours", seed=seed)
+    settings = sensor_settings(HeatConfig(sensor="auto", trip_c=trip_c))
+    report, _ = run_config(msgspec.structs.replace(config, settings=settings))
+    assert report.node_seconds_above_trip == 0
+    if SCENARIOS[scenario].fails:
+        assert report.distress_after_fault_s is not None
+        assert report.shed90_after_fault_s is not None
+        # Without peers, jobs first wait 10 s for a target.
+        assert report.shed90_after_fault_s <= (55 if scenario == "gossip-off" else 45)
+    else:
+        assert report.evacuations == report.frozen_distress == 0
 
 
 def test_the_same_seed_gives_the_same_trace_byte_for_byte() -> None:

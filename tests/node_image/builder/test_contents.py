@@ -10,7 +10,9 @@ import maxwell.node_image.build
 from maxwell.errors import ConfigError, VmError
 from maxwell.node_image.build.cache import cached_stage
 from maxwell.node_image.build.config_files import read_config_files
-from maxwell.node_image.build.kernel import REQUIRED_OPTIONS, check_kernel_config
+from maxwell.node_image.build.firmware import early_files, missing_firmware, missing_microcode
+from maxwell.node_image.build.kernel import REQUIRED_OPTIONS, check_kernel_config, kernel_files
+from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import requirements
 from maxwell.node_image.build.root import copy_overlay
 from maxwell.vm.images.staging import no_progress
@@ -24,6 +26,43 @@ def test_kernel_check_names_the_missing_options() -> None:
     config = config.replace("CONFIG_SCHED_CLASS_EXT=m", "# CONFIG_SCHED_CLASS_EXT is not set")
     with pytest.raises(VmError, match=r"Linux 6\.12 lacks CONFIG_SCHED_CLASS_EXT$"):
         check_kernel_config("6.12", config)
+
+
+def test_missing_firmware_and_microcode_are_reported(tmp_path: Path) -> None:
+    (firmware := tmp_path / "usr/lib/firmware").mkdir(parents=True)
+    (firmware / "a.xz").touch()
+    requested = {"ice": ["a"], "qed": ["a", "b"], "r8169": ["a", "b"], "nfp": ["b", "c"]}
+    assert missing_firmware(tmp_path, requested) == [
+        "firmware for qed network cards (b)",
+        "firmware for nfp network cards (b and 1 more)",
+    ]
+    assert missing_microcode(tmp_path, b"") == ["AMD microcode", "Intel microcode"]
+    (firmware / "amd-ucode").mkdir()
+    (firmware / "amd-ucode/a.bin").write_text("update")
+    with pytest.raises(VmError, match="initramfs lacks microcode for AMD"):
+        missing_microcode(tmp_path, b"")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+@pytest.mark.usefixtures("vm_environment")
+def test_real_build_has_all_microcode_and_network_firmware(caplog) -> None:
+    packages = package_tree([], no_progress, refresh=False)
+    files = early_files((kernel_files(packages, no_progress) / "initrd").read_bytes())
+    assert not caplog.messages
+    for directory, name in (("amd-ucode", "AuthenticAMD"), ("intel-ucode", "GenuineIntel")):
+        included = files[f"kernel/x86/microcode/{name}.bin"]
+        updates = list((packages / "root/usr/lib/firmware" / directory).iterdir())
+        assert updates
+        assert [path.name for path in updates if path.read_bytes()[:1024] not in included] == []
+
+
+def test_journal_follows_the_machine_id(tmp_path: Path) -> None:
+    script = SYSTEM / "usr/lib/maxwell/adopt-journal"
+    for number, machine_id in enumerate("abb"):
+        subprocess.run(["/bin/sh", script, tmp_path, machine_id], check=True)
+        (tmp_path / machine_id / str(number)).mkdir(parents=True)
+    assert sorted(tmp_path.glob("*/*")) == [tmp_path / "b" / name for name in "012"]
 
 
 def test_dependencies_are_pinned_to_the_running_versions() -> None:

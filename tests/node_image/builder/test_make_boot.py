@@ -43,10 +43,11 @@ def test_printed_command_reaches_the_node(tmp_path: Path) -> None:
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as tool:
         try:
             assert tool.stdout is not None
-            command = tool.stdout.readline()
+            command = "".join(tool.stdout.readline() for _ in range(3))
             assert " submit " in command
-            output = subprocess.check_output(["/bin/sh", "-c", command], timeout=TIMEOUT_S)
+            output = subprocess.check_output(["/bin/sh", "-ec", command], timeout=TIMEOUT_S)
             assert output.startswith(b"Linux maxwell-")
+            assert output.endswith(b"hello, world\n")
             with pytest.raises(VmError, match="in use by a running VM"):
                 build_node_image(image, existing="update")
             os.kill(tool.pid, signal.SIGTERM)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.config.parse import load_fleet
 from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.node_image.runtime.boot_setup import prepare
@@ -104,6 +105,20 @@ def test_syntax_error_in_daemon_config_hides_secrets(layout: Layout) -> None:
     with pytest.raises(ConfigError, match=r"node\.toml:2: invalid TOML") as caught:
         boot(layout, '[node]\ndaemon_config = "node.toml"')
     assert "hunter2" not in f"{caught.value.message} {caught.value.hint}"
+
+
+def test_heat_key_adds_to_the_daemon_config(layout: Layout) -> None:
+    def fleet(text: str):
+        return load_fleet(Path(boot(layout, f"[node]\n{text}").options[-1]), use="node")
+
+    assert fleet('heat = "log"').heat.log_only
+    layout.config.with_name("node.toml").write_text('[node]\ncore_power = "5W"')
+    both = fleet('heat = "on"\ndaemon_config = "node.toml"')
+    assert (both.heat.sensor, both.heat.log_only, both.node.core_power_mw) == ("auto", False, 5_000)
+    layout.config.with_name("node.toml").write_text('[heat]\nsensor = "simulated"')
+    assert fleet('daemon_config = "node.toml"').heat.simulated
+    with pytest.raises(ConfigError, match=r"has \[heat\]"):
+        fleet('heat = "off"\ndaemon_config = "node.toml"')
 
 
 def test_daemon_config_cannot_set_the_cap(layout: Layout) -> None:

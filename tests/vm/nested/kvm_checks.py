@@ -4,11 +4,14 @@ import os
 import random
 import subprocess
 import sys
+import urllib.request
 
-from support.program import CODE, HANG_S, environment, maxwell
+from maxwell import local_node
+from support.program import CODE, HANG_S, await_true, environment, maxwell
 from vm.nested.monitor_plugin import MEMORY_MAX_BYTES
 
-RUN = ("run", "--vm", "--memory-max", f"{MEMORY_MAX_BYTES >> 20}MiB")
+MEMORY_MAX = f"{MEMORY_MAX_BYTES >> 20}MiB"
+RUN = ("run", "--vm", "--memory-max", MEMORY_MAX)
 
 
 def test_probe_selects_kvm_and_streams_and_files_make_a_round_trip(tmp_path):
@@ -60,3 +63,24 @@ def test_kernel_panic_is_reported(tmp_path):
     result = maxwell(*RUN, "--budget", "1kJ", "--", "sh", "-c", script, cwd=tmp_path)
     assert result.code == 125, result.err
     assert "Kernel panic" in result.err
+
+
+def test_exec_files_and_published_port_work_across_a_pause(tmp_path):
+    server = ["python", "-u", "-m", "http.server", "8000", "--bind", "127.0.0.1"]
+    data = random.Random(45).randbytes(1 << 20)
+    with local_node(budget="10 kJ") as node:
+        job = node.submit(
+            server, vm=True, cwd=tmp_path, funds="5 kJ", memory_max=MEMORY_MAX, publish=[8000]
+        )
+        next(job.logs())
+        job.write_file("/tmp/input", data)
+        job.pause()
+        await_true("the VM is on disk", lambda: job.info().vm_state == "suspended")
+        job.resume()
+        job.exec(["cp", "/tmp/input", "output"], check=True)
+        url = f"http://127.0.0.1:{job.ports()[8000]}/output"
+        with urllib.request.urlopen(url, timeout=HANG_S) as response:
+            assert response.read() == job.read_file("output") == data
+        job.kill()
+        assert job.wait().cause == "kill_requested"
+    assert (tmp_path / "output").read_bytes() == data

@@ -28,7 +28,7 @@ def test_commands_are_supervised_with_only_cgroup_v2(outer_guest):
 @pytest.mark.parametrize(
     "selection",
     [
-        ["tests/vm/test_firecracker.py"],
+        ["tests/vm/test_firecracker.py", "-k", "not virtualisation_bits"],  # That needs the fake.
         ["tests/engine/test_driver_contract.py", "-k", "[vm"],
         [KVM_CHECKS],
         ["tests/vm/nested/interrupt_checks.py"],

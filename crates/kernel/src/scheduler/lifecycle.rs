@@ -257,7 +257,7 @@ impl Cell {
         self.settle_kernel_job(index);
         let owed = self.unbilled_credits(index);
         let mut billing = self.processes[index].shared.billing();
-        let available = requested.min(billing.unreserved().saturating_sub(owed));
+        let available = requested.min(billing.withdrawable().saturating_sub(owed));
         let credits = if billing.purse.send(available, 0) { available } else { 0 };
         drop(billing);
         // The parent checks the reply against the slot, so the slot is published first.
@@ -280,7 +280,14 @@ impl Cell {
         billing.pause_reserve = credits;
         billing.overrun_uj =
             overrun_max_uj.map(|uj| uj.saturating_sub(process.meters.uncollected_uj));
+        let must_freeze = billing.has_only_pause_reserve()
+            && matches!(process.state, ProcessState::Blocked { .. })
+            && process.kernel_job().is_none();
         drop(billing);
+        // The slot is about to say that an idle tree is paused, possibly long before its next poll.
+        if must_freeze {
+            self.freeze_tree(index);
+        }
         self.purse_changed(index)
     }
 

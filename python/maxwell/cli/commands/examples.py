@@ -43,7 +43,7 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
     elif not inputs:
         for fleet in fleets:
             click.echo(f"{fleet.name:18} {headline(fleet)}")
-        for script in sorted(source.glob("race/*.sh")):
+        for script in sorted([*source.glob("race/*.sh"), *source.glob("*.py")]):
             click.echo(f"{script.relative_to(source)!s:18} {headline(script)}")
     if inputs:
         from maxwell.prepare.build_example_inputs import prepare
@@ -54,14 +54,14 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
 
 
 def headline(fleet: Path) -> str:
-    """Returns an example's leading comment up to the first `.` or `:`."""
+    """Returns an example's leading comment or docstring up to the first `.` or `:`."""
     comment: list[str] = []
     for line in fleet.read_text(encoding="utf-8").splitlines():
         if line.startswith("#!"):
             continue
-        if not line.startswith("# "):
+        if not line.startswith(("# ", '"""')):
             break
-        comment.append(line[2:])
+        comment.append(line.removeprefix("# ").removeprefix('"""'))
     return re.split(r"[.:]( |$)", " ".join(comment), maxsplit=1)[0]
 
 

@@ -37,7 +37,7 @@ def command(
     """Add energy to a process's balance.
 
     Transfers ENERGY, such as 2J, from the account that pays for the process. A paused process
-    resumes once its balance exceeds its pause reserve.
+    resumes once its balance exceeds its pause reserve, unless `maxwell pause` paused it.
 
     With --spend-max or --resume instead, the node's owner lets a job's model calls continue.
     """

@@ -19,6 +19,7 @@ from maxwell.cli.options.quantities import JOULES
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
+from maxwell.observe.number_format import uncertainty
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -305,8 +306,8 @@ def summary(result: Experiment) -> list[str]:
     if result.leeches == 0 and ratio is not None:
         lines.append(f"without leeches, the market's overhead is {1 - ratio:.2%} of the results")
     lines.append(
-        f"energy is {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}, with the same "
-        f"error for every scheduler): {result.source}"
+        f"energy is {result.provenance} ({uncertainty(result.relative_interval_ppm / 1e6)}, "
+        f"with the same error for every scheduler): {result.source}"
     )
     if result.interrupted:
         lines.append("interrupted: showing only the schedulers that finished")

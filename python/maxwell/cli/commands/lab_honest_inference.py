@@ -13,6 +13,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
+from maxwell.observe.number_format import joules, seconds, uncertainty
 from maxwell.util.machine_label import current_machine_label
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def command(
         print_data(table(result))
         print_data("")
         print_data(
-            f"energy is {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}); "
+            f"energy is {result.provenance} ({uncertainty(result.relative_interval_ppm / 1e6)}); "
             f"verification tier: {result.tier}"
         )
     return 0 if all(run.conservation_ok for run in result.runs) else 125
@@ -116,8 +117,6 @@ def command(
 
 def rows(result: ThinkerVsMiner) -> list[tuple[str, ...]]:
     """Returns a table row of outcome, energy and earnings for each workload and random seed."""
-    from maxwell.observe.number_format import joules, seconds
-
     return [
         (
             str(run.seed),

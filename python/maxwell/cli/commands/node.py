@@ -103,6 +103,8 @@ def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
         status = client.info()
     return StandaloneNode(
         cells=status.cells,
+        gpus=status.usable_gpus,
+        free_gpus=sum(card.state == "free" for card in status.gpus),
         price_ppm=status.price_ppm,
         power_mw=status.power_mw,
         jobs=status.processes,

@@ -31,6 +31,7 @@ from maxwell.cli.run_fleet import (
     single_exit_code,
 )
 from maxwell.cli.run_linux_command import run_command_target, run_script
+from maxwell.cli.run_terminal import check_terminal_flags
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.cli.ui.run_progress import WaitingLine
@@ -71,7 +72,8 @@ _SCHEDULING: Final = "Scheduling"
     heading=_SCHEDULING,
     metavar="ENERGY",
     help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
-    "setting, else --energy-max, else 10kJ of CPU time with --spend-max, else 10J, or 100J for a "
+    "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time with --spend-max, "
+    "else 10J, or 100J for a "
     "VM]",
 )
 @click.option(
@@ -153,6 +155,20 @@ _SCHEDULING: Final = "Scheduling"
     is_flag=True,
     help="Run SCRIPT.py on CPython for WebAssembly, in the Wasm sandbox.",
 )
+@click.option(
+    "-i",
+    "--interactive",
+    is_flag=True,
+    help="With --tty, send the keyboard to the VM's terminal. Without it, a command always gets "
+    "standard input.",
+)
+@click.option(
+    "-t",
+    "--tty",
+    is_flag=True,
+    help="Give a command in a VM a terminal with job control. Without a command, run the image's "
+    "entry point or a shell.",
+)
 @common_options
 @click.pass_obj
 def command(
@@ -172,6 +188,8 @@ def command(
     json: bool,
     prometheus: Path | None,
     wasm: bool,
+    interactive: bool,
+    tty: bool,
     models: tuple[str, ...],
     **job: Any,  # noqa: ANN401 - the table of job options has the types
 ) -> int:
@@ -192,6 +210,7 @@ def command(
       maxwell run --energy-max 50J -- python train.py
       maxwell run --spend-max 0.50USD -- python agent.py
       maxwell run --vm --energy-max 50J -- python agent.py
+      maxwell run --vm -it --energy-max 5kJ
       maxwell run agent.py --energy-max 50J
       maxwell run agent.wasm --energy-max 5J -- --verbose input.txt
       maxwell run fleet.toml --power 12W
@@ -208,6 +227,9 @@ def command(
         check_values({"deadline": duration})
     if wasm and not is_script:
         raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
+    if interactive or tty:
+        workload = "command" if is_command_target(context, target, args) else "other"
+        check_terminal_flags(context.params, "script" if is_script and not wasm else workload)
     if is_script and not wasm:
         return run_script(context, settings)
     if is_command_target(context, target, args):

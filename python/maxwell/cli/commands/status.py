@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING
 
 import click
 from msgspec.structs import asdict
@@ -11,7 +12,25 @@ from maxwell.api.missing_nodes import describe_missing, join_names
 from maxwell.cli.cluster_status import read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
-from maxwell.units import format_energy, format_power
+from maxwell.units import PPM, format_energy, format_power
+
+if TYPE_CHECKING:
+    from maxwell.records.heat_view import HeatView
+
+
+def _describe_heat(heat: HeatView) -> str:
+    text = "no reading"
+    if heat.temperature_mc is not None and heat.trip_mc is not None:
+        text = f"{heat.temperature_mc / 1_000:.0f} °C of {heat.trip_mc / 1_000:.0f} °C"
+        text += f" ({heat.sensor or 'simulated'})"
+    if heat.alarm:
+        text += f"; alarm: {heat.alarm}"
+    if heat.proposed_share_ppm is not None and heat.proposed_cap_ppm is not None:
+        text += (
+            f"; log only: would allow {heat.proposed_share_ppm / PPM:.0%} of each core and "
+            f"{heat.proposed_cap_ppm / PPM:.0%} of the power cap"
+        )
+    return text if heat.warning is None else f"{text}; {heat.warning}"
 
 
 @click.command()
@@ -39,6 +58,11 @@ def command(*, json: bool, node: str | None) -> int:
         "energy": f"{format_energy(status.energy_uj)} ({status.provenance})",
         "processes": f"{status.processes:,} active, {status.ended:,} exited",
     }
+    if status.heat is not None:
+        rows["heat"] = _describe_heat(status.heat)
+    for number, card in enumerate(status.gpus):
+        reason = card.reason and f" ({card.reason})"
+        rows[f"gpu {number}"] = f"{card.name}, {card.uuid}: {card.state}{reason}"
     if cluster is not None:
         text = cluster.reason or f"joined as {cluster.name}"
         if cluster.missing_nodes and not cluster.reason:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.option(
     "--power",
     metavar="POWER",
-    help="Power cap, such as 12W.  [default: enough to keep all cells busy]",
+    help="Power cap, such as 12W.  [default: enough to keep all cells and GPUs busy]",
 )
 @click.option(
     "--budget",
@@ -106,6 +106,13 @@ if TYPE_CHECKING:
     help="Let remote grant holders pass this host to --allow-host.  [default: none]",
 )
 @click.option(
+    "--tenant-ports-max",
+    type=int,
+    metavar="N",
+    help="Let the VMs of one grant --publish up to N ports in total, on host ports that the node "
+    "chooses.  [default: 0]",
+)
+@click.option(
     "--usage-days",
     type=click.IntRange(1),
     default=400,
@@ -164,6 +171,7 @@ def command(
     tenant_memory_max: str | None,
     tenant_disk_max: str | None,
     tenant_hosts: tuple[str, ...],
+    tenant_ports_max: int | None,
     usage_days: int,
     join: str | None,
     name: str | None,
@@ -219,6 +227,7 @@ def command(
         "tenant_memory_max": tenant_memory_max,
         "tenant_disk_max": tenant_disk_max,
         "tenant_hosts": list(tenant_hosts) or None,
+        "tenant_ports_max": tenant_ports_max,
     }
     fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})
     state_dir = StateDirectory(state or default_state_dir())

@@ -44,7 +44,7 @@ def command(*, names: tuple[str, ...], download: str | None, json: bool, node: s
     from maxwell.client.requests import returncode
     from maxwell.observe.process_list_format import exit_status_text
 
-    with connect(node) as client, warn_while_waiting(client, names, {}):
+    with connect(node) as client, warn_while_waiting(client, names, {}) as live:
 
         def wait(name: str) -> Process:
             process = client.process(name).wait()
@@ -52,7 +52,8 @@ def command(*, names: tuple[str, ...], download: str | None, json: bool, node: s
                 sys.stdout.write(f"{printable(exit_status_text(process))}\n")
                 sys.stdout.flush()
                 for warning in process.warnings:
-                    print_warning(f"{name}: {warning}")
+                    if (process.name, warning) not in live.printed:
+                        print_warning(f"{name}: {warning}")
             if download is not None:
                 client.on_warning = print_warning
                 client.process(name).download(download, delete=True)

@@ -213,7 +213,8 @@ def process_of_node(
     ):
         return None
     if not settings.quiet:
-        print_note(f"process {name} on the node, submitted at {format_timestamp(submitted_ns)}")
+        where = f"node {found.node}" if found.node else "the node"
+        print_note(f"process {name} on {where}, submitted at {format_timestamp(submitted_ns)}")
     return process
 
 

@@ -24,6 +24,8 @@ class Settings:
     """Whether to show live progress."""
     debug: bool = False
     """Whether to print tracebacks for errors."""
+    is_program: bool = False
+    """Whether the CLI has the interpreter to itself, rather than being called from Python."""
 
     @classmethod
     def from_environment(cls) -> Settings:

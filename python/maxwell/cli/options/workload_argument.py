@@ -41,6 +41,12 @@ class TargetCommand(Command):
                         f"{error.option_name} requires a node or a fleet file",
                         "use `maxwell submit`, or set count and parallel in a fleet file",
                     ) from error
+                if error.option_name in ("-i", "-t", "--interactive", "--tty"):
+                    raise HintedUsage(
+                        f"{error.option_name} is not an option of `maxwell {ctx.info_name}`",
+                        "use `maxwell run --vm -it`, or `maxwell exec -it JOB -- COMMAND` for a "
+                        "job on a node",
+                    ) from error
                 if _is_submit_option(ctx, error.option_name):
                     raise HintedUsage(
                         f"{error.option_name} is an option of `maxwell submit`, not of "
@@ -52,11 +58,14 @@ class TargetCommand(Command):
 
 
 class TargetArgument(click.Argument):
-    """The required target. With `--image`, it defaults to the image's entry point."""
+    """The required target. With `--image` or `--vm -t`, it defaults to the image's entry point."""
 
     def process_value(self, ctx: click.Context, value: object) -> object:
         # Click processes the given options before the arguments.
-        if self.value_is_missing(value) and isinstance(ctx.params.get("image"), str):
+        given = {name for name, option in ctx.params.items() if option is True}
+        has_terminal = "tty" in given and not given.isdisjoint(("vm", "emulate"))
+        has_image = isinstance(ctx.params.get("image"), str)
+        if self.value_is_missing(value) and (has_image or has_terminal):
             from maxwell.config.schema import ENTRY_POINT
 
             (value,) = ENTRY_POINT

@@ -15,6 +15,8 @@ class LiveWarnings:
 
     def __init__(self) -> None:
         self._seen: set[tuple[str, str]] = set()
+        self.printed: Final[set[tuple[str, str]]] = set()
+        """The job name and text of each warning that was shown."""
 
     def print(self, name: str, text: str) -> None:
         if (name, text) in self._seen or len(self._seen) > WARNINGS_MAX:
@@ -24,4 +26,5 @@ class LiveWarnings:
             if len(self._seen) > WARNINGS_MAX:
                 print_warning("further warnings are shown when the jobs have exited")
             else:
+                self.printed.add((name, text))
                 print_warning(f"{name}: {text}")

@@ -24,30 +24,35 @@ POLL_INTERVAL_MAX_S: Final = 5.0
 @contextmanager
 def warn_while_waiting(
     node: SyncNode, names: Sequence[str], announced: Mapping[str, Collection[str]]
-) -> Generator[None]:
+) -> Generator[LiveWarnings]:
     """Polls the named jobs and batches in a background thread, and warns once per pause.
 
     Also prints the warnings of running jobs, except those that `announced` has for their names.
     """
     done, printing = threading.Event(), threading.Lock()
+    live = LiveWarnings()
 
     def poll() -> None:
         interval_s = POLL_INTERVAL_S
-        previous: set[tuple[str, int]] = set()
-        reported: set[tuple[str, int]] = set()
-        live = LiveWarnings()
+        previous: set[tuple[str, bool, int]] = set()
+        reported: set[tuple[str, bool, int]] = set()
         with SyncNode(node.address) as client:
             while not done.wait(interval_s):
                 interval_s = min(interval_s * 1.2, POLL_INTERVAL_MAX_S)
                 with suppress(MaxwellError, OSError):  # The main thread reports failures.
                     jobs = _active_jobs(client, names)
-                    # A job that is paused for another reason than credits has a warning.
-                    current = {(j.name, j.energy_uj) for j in jobs if j.paused and not j.reason}
+                    # A job whose model calls are held has a reason, and a warning of its own.
+                    current = {
+                        (job.name, job.paused_by_user, job.energy_uj)
+                        for job in jobs
+                        if job.paused and (job.paused_by_user or not job.reason)
+                    }
                     # Ignore the short pauses of a job that is refilled from income.
                     stalled = current & previous
                     with printing:
                         if stalled - reported and not done.is_set():
-                            _warn(min(stalled - reported)[0], len(stalled))
+                            name, by_user, _ = min(stalled - reported)
+                            _warn(name, len(stalled), by_user=by_user)
                         for job in () if done.is_set() else jobs:
                             known = (*announced.get(job.name, ()), *job.fleet_warnings)
                             for text in (text for text in job.warnings if text not in known):
@@ -56,7 +61,7 @@ def warn_while_waiting(
 
     threading.Thread(target=poll, daemon=True).start()
     try:
-        yield
+        yield live
     finally:
         with printing:
             done.set()
@@ -75,8 +80,11 @@ def _active_jobs(node: SyncNode, names: Sequence[str]) -> list[Process]:
     ]
 
 
-def _warn(name: str, paused_count: int) -> None:
+def _warn(name: str, paused_count: int, *, by_user: bool) -> None:
     total = f" ({paused_count:,} jobs are paused)" if paused_count > 1 else ""
+    if by_user:
+        print_warning(f"{name} is paused; resume it with `maxwell resume {name}`{total}")
+        return
     print_warning(
         f"{name} ran out of credits and is paused; resume it with `maxwell fund {name} ENERGY`"
         + total

@@ -8,6 +8,7 @@ from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.vm_progress import vm_line
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
+from maxwell.executor.job_listeners import published_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -32,7 +33,7 @@ def announce(
             processes = [latest[name] for name in names if name in latest]
     except MaxwellError:
         return {}  # The submission succeeded, and `print_bill` prints the warnings.
-    is_module = work.process is not None and "command" not in work.process
+    is_module = work.process is not None and "module" in work.process
     if is_module and not any(process.warnings for process in processes):
         return {}
     from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
@@ -40,6 +41,11 @@ def announce(
     if not settings.quiet:
         if work.carry and processes and processes[0].vm_backend:
             print_note(f"maxwell: {vm_line(processes[0].image, processes[0].vm_backend)}")
+        for process in processes:
+            for one in process.ports:
+                where = " on the node" if node.address.is_remote else ""
+                text = published_text(process.name, one.port, one.host_port)
+                print_note(f"maxwell: {text}{where}")
         for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
             print_note(f"maxwell: {note}")
     for text in dict.fromkeys(text for process in processes for text in process.fleet_warnings):

@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.prepared_workload import Compiling
+    from maxwell.records.heat_view import HeatView
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
-    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
+    from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.reward_pricing_trial import TrialProgress
 
 
@@ -56,6 +57,10 @@ class Observer(Protocol):
         """Called for each step of building a VM's image or template."""
         ...
 
+    def on_notice(self, text: str) -> None:
+        """Called with a line that must stay visible, such as a published port's address."""
+        ...
+
     def on_trial(self, trial: TrialProgress) -> None:
         """Called when a workload starts a trial run to determine a reward's price."""
         ...
@@ -81,7 +86,7 @@ class Observer(Protocol):
 
 
 class SilentObserver:
-    """An observer that ignores all events."""
+    """An observer that ignores all progress events."""
 
     def on_measure(self) -> None:
         """Ignores calibration."""
@@ -91,6 +96,9 @@ class SilentObserver:
 
     def on_progress(self, text: str) -> None:
         """Ignores VM preparation."""
+
+    def on_notice(self, text: str) -> None:
+        print_note(text)
 
     def on_trial(self, trial: TrialProgress) -> None:
         """Ignores trial runs."""
@@ -190,6 +198,10 @@ class TableObserver(SilentObserver):
 
     def on_progress(self, text: str) -> None:
         self._screen.draw(text)
+
+    def on_notice(self, text: str) -> None:
+        self._screen.clear()
+        print_note(text)
 
     def on_trial(self, trial: TrialProgress) -> None:
         self._screen.draw(trial_message(trial))

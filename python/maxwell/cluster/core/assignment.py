@@ -67,6 +67,8 @@ class JobAssignment:
 
     def first_node(self, row: JobRow) -> str:
         """Returns the node for a new job, or an empty string to leave it waiting."""
+        if row.gpus:
+            return ""  # It must not overtake the jobs in `GpuQueue`.
         row = replace(self._versioned(row), grants=("any",))
         if not self.is_queued(row):
             target = self.choose_node(row)
@@ -92,7 +94,7 @@ class JobAssignment:
         """Returns whether a job waits for free cores. A single job does so only once."""
         if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
             return False
-        return bool(row.batch) or not row.fence
+        return not row.gpus and (bool(row.batch) or not row.fence)
 
     def can_claim(self, row: JobRow) -> bool:
         """Returns whether this node may run a job, and has room for it now."""
@@ -103,6 +105,8 @@ class JobAssignment:
             return False
         if row.schema < QUEUE_SCHEMA or _is_tied(row):
             return True
+        if row.gpus and capacity.free_gpus() < row.gpus:
+            return False
         cores = (row.cores or capacity.cores) if self.is_queued(row) else 0
         return capacity.fits(cores, row.memory_bytes, capacity.free())
 
@@ -117,7 +121,7 @@ class JobAssignment:
         if row.pid:
             previous = (*row.previous, (row.node, row.pid))[-ATTEMPTS_MAX:]
             row = replace(row, restarts=row.restarts + 1, previous=previous)
-        if not (target or self.is_queued(row)):
+        if not (target or row.gpus or self.is_queued(row)):
             target = self.choose_node(row)
         if target == self._name and self.can_claim(row):
             return self.claim(row)
@@ -130,7 +134,9 @@ class JobAssignment:
 
         def eligible(*names: str) -> Iterator[NodeRow]:
             known = (nodes[name] for name in names if name != exclude and name in nodes)
-            return (node for node in known if self.is_eligible(row, node))
+            return (
+                node for node in known if self.is_eligible(row, node) and self.has_gpus(row, node)
+            )
 
         if row.vm_checkpoint is not None:
             return next((node.name for node in eligible(*row.vm_checkpoint.holders)), "")
@@ -140,6 +146,20 @@ class JobAssignment:
         found = [*eligible(self._name, *ring.watched)] or islice(eligible(*ring.up), GROUP_SIZE)
         loaded = [self._with_current_load(n) if n.name == self._name else n for n in found]
         return choose_node(loaded, self.assigned, self._rng, self._name, row.cores)
+
+    def free_gpus(self, node: NodeRow) -> int:
+        """Returns a node's free cards; for a peer, as of its last heartbeat."""
+        return self._capacity.free_gpus() if node.name == self._name else node.free_gpus
+
+    def has_gpus(self, row: JobRow, node: NodeRow) -> bool:
+        """Returns whether a node has a job's cards, beside those of jobs that are moving there."""
+        if not row.gpus:
+            return True
+        rows, attempts = self._cache.rows, self._cache.attempts
+        moving = (
+            rows.get(n) for n, a in attempts.items() if a.target == node.name and n != row.name
+        )
+        return self.free_gpus(node) - sum(other.gpus for other in moving if other) >= row.gpus
 
     def _with_current_load(self, local: NodeRow) -> NodeRow:
         """Returns this node's row with its current load, in which a job counts once per core."""
@@ -169,7 +189,7 @@ class JobAssignment:
         # A home node pays from its own ledger, which is empty while a peer holds its accounts.
         is_home = node.name == row.home
         is_funded = self._members.ring.holder_of(row.home) == row.home if is_home else row.grants
-        if not is_funded or node.schema_max < row.schema:
+        if not is_funded or node.schema_max < row.schema or node.gpus < row.gpus:
             return False
         is_local = node.name == self._name
         if row.vm_checkpoint is not None:

@@ -1,4 +1,4 @@
-"""Tracks the cores and memory that this node has free for more jobs.
+"""Tracks the cores, memory and GPUs that this node has free for more jobs.
 
 A job occupies its cores from the moment the node claims it, except while it sleeps. Agents mostly
 wait for model calls, so a node can hold many more of them than it has cores.
@@ -27,6 +27,8 @@ class ProcessLoad(NamedTuple):
     pid: int
     is_idle: bool
     memory_bytes: int
+    gpus: int = 0
+    """The cards that it holds or waits for."""
 
 
 class Free(NamedTuple):
@@ -45,11 +47,13 @@ class Capacity:
 
     Attributes:
         claimed: the jobs that this node is claiming, and that have no attempt yet.
+        busy_gpus: the number of cards that other runs, nodes or programs on the machine occupy.
     """
 
     def __init__(self, cache: JobCache, leases: LeaseManager) -> None:
         self._cache, self._leases = cache, leases
         self.claimed: Final[dict[str, JobRow]] = {}
+        self.busy_gpus = 0
         self._loads: dict[str, ProcessLoad] = {}
         self._exited: dict[str, int] = {}
         self._available_bytes: int | None = None
@@ -90,6 +94,14 @@ class Capacity:
         if self._available_bytes is not None:
             free_bytes = min(free_bytes, self._available_bytes)
         return Free(self.cores - busy, unshared - jobs, free_bytes, promised_bytes)
+
+    def free_gpus(self) -> int:
+        """Returns the number of cards that no job holds or has claimed, asleep or not."""
+        if not (total := self._leases.metrics.gpus):
+            return 0
+        taken = {name: load.gpus for name, load in self._loads.items()}
+        taken |= {row.name: row.gpus for row, _ in self._jobs()}
+        return max(0, total - self.busy_gpus - sum(taken.values()))
 
     def fits(self, cores: int, memory_bytes: int, free: Free) -> bool:
         """Returns whether a job's needs are free.

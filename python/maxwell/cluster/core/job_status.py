@@ -34,6 +34,9 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
         if row.restart == "never":
             next_step = f"wait for the node to return, or run `maxwell kill {row.name}`"
         return f"{row.name} is in an unknown state: node {row.node} is down; {next_step}\n"
+    if row.is_paused:
+        rest = describe_status(replace(row, is_paused=False))
+        return f"{row.name} is paused until `maxwell resume`\n{rest}"
     if row.state == "waiting" and row.vm_checkpoint is not None:
         holders = " or ".join(row.vm_checkpoint.holders) or "none"
         return (
@@ -46,6 +49,8 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     with suppress(msgspec.DecodeError):  # The field holds either text or an encoded error.
         detail = f"; last start failure: {decode_error(row.reason).message}"
     needs = [f"{row.cores or 'all'} free cores" if row.cores != 1 else "a free core"]
+    if row.gpus:
+        needs = [f"{row.gpus} free GPUs" if row.gpus > 1 else "a free GPU"]
     needs += [f"{format_bytes(row.memory_bytes)} of free memory"] if row.memory_bytes else []
     detail = f" with {' and '.join(needs)}{detail}"
     return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
@@ -132,6 +137,7 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         quoted=shlex.join(map(str, argv)),
         submitted_at=row.made_at,
         age_ms=int((datetime.now(UTC) - submitted_at).total_seconds() * 1_000),
+        gpus_awaited=row.gpus if state == "pending" and not row.is_paused else 0,
         balance_credits=row.funds,
         paid_credits=0,
         earned_credits=0,
@@ -150,6 +156,8 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         restart=row.restart,
         restarts=row.restarts,
         attempts=attempt_history(row),
+        paused=row.is_paused and state == "pending",
+        paused_by_user=row.is_paused,
     )
     return with_job_cost(status, row)
 

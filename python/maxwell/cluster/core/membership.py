@@ -124,7 +124,9 @@ class Membership:
             return False
         before = self.nodes.get(row.name)
         self.nodes[row.name], self.revisions[row.name] = row, revision
-        if before is None or announced_part(before) != announced_part(row):
+        # Free cards are announced, so that any node can offer a job for them, but change no role.
+        known = before and replace(before, free_gpus=row.free_gpus)
+        if known is None or announced_part(known) != announced_part(row):
             self._ring = None
             self.changes += 1
         names = {*(row.bound or ())} if row.is_up else set[str]()

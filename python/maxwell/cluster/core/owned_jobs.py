@@ -109,6 +109,13 @@ class OwnedJobs:
         row, attempt = self._cache.rows.get(name), self._cache.attempts.get(name)
         if row is None or attempt is None or attempt.state != "running" or not row.is_movable:
             return False
+        node = self._members.nodes.get(target)
+        if node is not None and not self._assignment.has_gpus(row, node):
+            # The thermal controller chooses by spare power alone.
+            funded = replace(row, grants=("any",))
+            target = attempt.target or self._assignment.choose_node(
+                funded, exclude=self._members.name
+            )
         if row.vm is None:
             attempt.target, attempt.is_evacuating = target, self._leases.is_overheated
         elif not attempt.move.is_active:

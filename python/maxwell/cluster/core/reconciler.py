@@ -19,6 +19,7 @@ from maxwell.cluster.core.announcements import Announcements
 from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.capacity import Capacity
 from maxwell.cluster.core.coordination import Coordination
+from maxwell.cluster.core.gpu_queue import GpuQueue
 from maxwell.cluster.core.job_cache import JobCache
 from maxwell.cluster.core.job_queue import JobQueue
 from maxwell.cluster.core.job_watch import JobWatch
@@ -74,6 +75,7 @@ class Reconciler:
         self.membership, self.leases = members, leases
         self.capacity, self.assignment = capacity, assignment
         self.queue: Final = JobQueue(members, cache, leases, capacity, assignment)
+        self._gpu_queue = GpuQueue(members, cache, assignment)
         self.watch: Final = JobWatch(members, cache)
         self._cache, self._owned = cache, owned
         self._coordination = Coordination(members, cache, leases, assignment, has_checkpoint)
@@ -188,6 +190,7 @@ class Reconciler:
             return
         self.leases.on_node_update(row, now_ms)
         self.assignment.assigned.pop(row.name, None)
+        self._gpu_queue.needs_pass |= row.free_gpus > 0
         self._announcements.check(row.name, now_ms)
         if before is not None and (before.state, before.epoch) != (row.state, row.epoch):
             names = [name for name, job in self.unsettled.items() if job.node == row.name]
@@ -244,6 +247,9 @@ class Reconciler:
         """Runs one reconciliation pass and returns the actions to execute."""
         actions: list[Action] = []
         cache = self._cache
+        if (free_gpus := self.capacity.free_gpus()) != self.metrics.free_gpus:
+            self.metrics = replace(self.metrics, free_gpus=free_gpus)
+            self.request_heartbeat()
         if self._is_responsive():
             self.leases.renew(now_ms, cache.attempts.values(), actions)
         if self.membership.changes != self._membership_changes:
@@ -263,6 +269,8 @@ class Reconciler:
             cache.dirty.update(self.queue.held, self.queue.skipped)
         for name in cache.take_dirty(now_ms):
             self._reconcile_job(name, now_ms, actions)
+        if self._gpu_queue.needs_pass and self.has_lease(now_ms) and self.may_assign(now_ms):
+            self._gpu_queue.offer(actions)
         return actions
 
     def _sweep(self, now_ms: int, actions: list[Action]) -> None:
@@ -292,6 +300,7 @@ class Reconciler:
         row, attempt = cache.rows.get(name), cache.attempts.get(name)
         self.capacity.claimed.pop(name, None)
         is_queued = self.queue.track(name, row, now_ms)
+        self._gpu_queue.track(name, row)
         if name in cache.to_restore:
             if now_ms > self._recovery_until_ms - LEASE_MS:  # The store has been reloaded by now.
                 actions.append(cache.write(cache.to_restore[name]))
@@ -317,6 +326,8 @@ class Reconciler:
     def _assign(self, row: JobRow, now_ms: int, actions: list[Action], *, is_queued: bool) -> None:
         if row.state != "waiting":
             self._coordination.take_over(row, actions)
+        elif row.gpus:
+            self._gpu_queue.place(row, now_ms, actions)
         elif is_queued and (not row.refused or self.assignment.choose_node(row)):
             self.queue.place(row, now_ms, actions)
         else:  # Also gives a queued job that every node has refused another round.

@@ -86,6 +86,9 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The nodes whose accounts this node has taken over."""
     has_env_key: bool = False
     """Whether the node has a key to encrypt jobs' environment variables."""
+    gpus: int = 0
+    """The number of cards that the node can assign."""
+    free_gpus: int = 0
 
     @property
     def is_up(self) -> bool:
@@ -204,6 +207,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The credits reserved each time the job starts."""
     cores: int = 1
     """The number of cores that the job requires; 0 for all cores of any node."""
+    gpus: int = 0
+    """The number of cards that the job requires on one node."""
     folder: str = ""
     """The SHA-256 of the latest archive of the `--carry` directory."""
     result_streams: tuple[str, ...] = ()
@@ -279,6 +284,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether the job joins a node's auction without waiting for cores. Also droppable."""
     failed_on: tuple[str, ...] = ()
     """The nodes of the latest failed attempts, which a retry avoids. Also droppable."""
+    is_paused: bool = False
+    """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
 
     @property
     def is_placeholder(self) -> bool:

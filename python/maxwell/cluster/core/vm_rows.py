@@ -67,7 +67,8 @@ def mark_resumed(node: str, checkpoint_id: str) -> Amendment:
         if row.vm is None or row.vm.checkpoint is None or row.vm.checkpoint.id != checkpoint_id:
             return row
         row = replace(row, vm=replace(row.vm, checkpoint=None))
-        return with_event(row, f"Resumed from its checkpoint on node {node}.")
+        what = "Arrived paused" if row.is_paused else "Resumed from its checkpoint"
+        return with_event(row, f"{what} on node {node}.")
 
     return change
 

@@ -62,4 +62,4 @@ class BatchWindow:
 def _requirements(batch: Batch) -> Hashable:
     row = batch.template
     providers = row.vm and row.vm.providers
-    return row.home, row.account, row.funds, row.cores, row.memory_bytes, providers
+    return row.home, row.account, row.funds, row.cores, row.gpus, row.memory_bytes, providers

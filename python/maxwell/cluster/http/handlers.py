@@ -163,14 +163,7 @@ class LocalHandlers(Handlers):
             self._member.local_jobs.killed.add(name)
         return await super().kill(request)
 
-    async def _process_response(
-        self,
-        operation: messages.GetProcess
-        | messages.Kill
-        | messages.Give
-        | messages.Allow
-        | messages.Rebid,
-    ) -> Response:
+    async def _process_response(self, operation: messages.Operation) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         self._remember_bid(operation, found)
         return json_response(replace(found, node=self.name))
@@ -239,14 +232,7 @@ class ClusterHandlers(LocalHandlers):
     async def _serve_name(self, request: Request) -> Response:
         return json_response(self._member.pinned.is_used(request.path_params["name"]))
 
-    async def _process_response(
-        self,
-        operation: messages.GetProcess
-        | messages.Kill
-        | messages.Give
-        | messages.Allow
-        | messages.Rebid,
-    ) -> Response:
+    async def _process_response(self, operation: messages.Operation) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         self._remember_bid(operation, found)
         return json_response(self._with_job_details(found, self.name))

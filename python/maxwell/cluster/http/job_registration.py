@@ -173,6 +173,9 @@ class _PendingRegistration:
         try:
             grant = await member.billing.reserve(member.reconciler.account_of(row), row.funds)
         except InsufficientEnergy:
+            local = member.reconciler.nodes.get(member.name)
+            if row.gpus and local is not None and assignment.is_eligible(row, local):
+                return member.name
             if assignment.choose_node(row) != member.name:
                 raise
             return member.name  # The engine lets it wait for income, or rejects it.

@@ -74,19 +74,23 @@ class JobLocator:
         found = msgspec.json.decode(response.body, type=JobRow)
         return found if found.id == row.id and found.pid else row
 
+    async def peer_process(self, name: str) -> api.Process | None:
+        """Returns the peer's process that a name refers to; None if it is local or unknown."""
+        local = await self.local_process(name)
+        if local is not None and local.outcome is None:
+            return None
+        found = await self.peers.find(name)
+        if found is None or local is None:
+            return found
+        local_rank = self.peers.rank(replace(local, node=self._member.name))
+        return found if self.peers.rank(found) > local_rank else None
+
     async def route_to_owner(
         self, request: Request, local_handler: Callable[[Request], Awaitable[Response]]
     ) -> Response:
         """Forwards a request to the peer that has the process, or calls `local_handler`."""
-        name: str = request.path_params["name"]
-        local = await self.local_process(name)
-        if local is not None and local.outcome is None:
-            return await local_handler(request)
-        found = await self.peers.find(name)
-        if found is None or (
-            local is not None
-            and self.peers.rank(replace(local, node=self._member.name)) >= self.peers.rank(found)
-        ):
+        found = await self.peer_process(request.path_params["name"])
+        if found is None:
             return await local_handler(request)
         node = str(found.node)
         if request.method != "GET":

@@ -141,6 +141,8 @@ class NodeHandlers:
             state=row.state,
             is_here=is_here,
             cells=row.cells,
+            gpus=row.gpus,
+            free_gpus=row.free_gpus,
             price_ppm=row.price_ppm,
             headroom_mw=row.headroom_mw,
             power_mw=row.power_mw,

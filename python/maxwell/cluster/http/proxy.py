@@ -8,20 +8,23 @@ other during a long poll.
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import struct
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from enum import IntEnum
 from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 import msgspec
 from nats.errors import Error as NatsError
-from starlette.routing import Route
+from starlette.routing import Route, compile_path
 
 from maxwell.api.models import API
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
+from maxwell.daemon.http.routes import ROUTES
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -36,6 +39,8 @@ PROXY_PATH: Final = "/v1/cluster/proxy"
 KEEP_ALIVE_S: Final = 2.0
 IDLE_TIMEOUT_S: Final = 20.0
 """A peer that sends no frame for this long is considered down."""
+_PATHS_WITH_ENV: Final = re.compile(rf"{API}/processes(/[^/]+/exec)?")
+_UNKNOWN_ENDPOINT: Final = b'{"code":"MX1001"'
 _FRAME_HEADER: Final = struct.Struct(">BI")
 
 
@@ -55,7 +60,11 @@ def encode_frame(kind: Frame, data: bytes = b"") -> bytes:
 async def read_frames(chunks: AsyncIterator[bytes]) -> AsyncIterator[tuple[int, bytes]]:
     """Yields the type and data of each complete frame; raises `TimeoutError` on a stall."""
     buffer = bytearray()
-    while chunk := await asyncio.wait_for(anext(chunks, b""), IDLE_TIMEOUT_S):
+    while True:
+        async with asyncio.timeout(IDLE_TIMEOUT_S):
+            chunk = await anext(chunks, b"")
+        if not chunk:
+            return
         buffer += chunk
         while len(buffer) >= _FRAME_HEADER.size:
             kind, length = _FRAME_HEADER.unpack_from(buffer)
@@ -143,9 +152,9 @@ class ProxyClient:
         """
 
         async def proxy(scope: Scope, receive: Receive, send: Send) -> None:
-            is_submission = (scope["method"], scope["path"]) == ("POST", f"{API}/processes")
+            has_env = scope["method"] == "POST" and _PATHS_WITH_ENV.fullmatch(scope["path"])
             try:
-                key_check = self._member.env.key_check() if is_submission else ""
+                key_check = self._member.env.key_check() if has_env else ""
             except MaxwellError as refusal:
                 await error_response(refusal)(scope, receive, send)
                 return
@@ -180,17 +189,26 @@ class ProxyClient:
         """Relays a peer's response. Returns an error, or raises it if the response has started."""
         pipe, has_started = self._bodies[envelope.id], False
         head: Message | None = None
+        chunks = None
         try:
             path = f"{PROXY_PATH}?request={quote(encode(envelope))}"
-            _, chunks = await self._member.relay.stream(node, path)
+            _, chunks = await self._member.relay.stream(node, path, may_stall=True)
             async for kind, data in read_frames(chunks):
                 if kind == Frame.HEAD:
                     head = msgspec.msgpack.decode(data)
                 elif kind == Frame.KEEP_ALIVE and pipe.is_closed and not pipe.is_complete:
                     break  # The transfer of the request body timed out.
                 has_body = kind in (Frame.DATA, Frame.END)
-                # Withhold the status of a long poll, so that a failure can still be reported.
-                if head is not None and (has_body or not envelope.path.endswith("/wait")):
+                is_not_found = head is not None and head["status"] == HTTPStatus.NOT_FOUND
+                if is_not_found and data.startswith(_UNKNOWN_ENDPOINT) and _is_known(envelope):
+                    return NodeError(
+                        f"node {node} runs an older version that does not support "
+                        f"{envelope.method} {envelope.path}",
+                        hint="upgrade it",
+                    )
+                # Withhold these statuses, so that a failure can still be reported.
+                is_withheld = is_not_found or envelope.path.endswith("/wait")
+                if head is not None and (has_body or not is_withheld):
                     await send(head)
                     head, has_started = None, True
                 if has_body:
@@ -205,6 +223,9 @@ class ProxyClient:
                 )
         except (TimeoutError, NatsError):
             pass
+        finally:
+            if chunks is not None:
+                await chunks.aclose()
         if has_started:
             raise unreachable
         return unreachable
@@ -217,6 +238,11 @@ class ProxyClient:
         if pipe.is_encrypted:
             chunks = self._member.env.encrypt_stream(chunks)
         return ClosingStreamingResponse(chunks, "application/octet-stream", pipe.close)
+
+
+def _is_known(envelope: _Envelope) -> bool:
+    """Returns whether this version has the requested endpoint."""
+    return any(compile_path(route.path)[0].match(envelope.path) for route in ROUTES)
 
 
 async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | None) -> None:
@@ -305,11 +331,11 @@ class ProxyServer:
         try:
             if envelope.method != "GET":
                 path = f"{PROXY_PATH}/{envelope.id}"
-                _, chunks = await self._member.relay.stream(envelope.source, path)
-                if envelope.key_check:
-                    chunks = self._member.env.decrypt_stream(chunks)
-                async for chunk in chunks:
-                    await body.write(chunk)
+                _, chunks = await self._member.relay.stream(envelope.source, path, may_stall=True)
+                decrypt = self._member.env.decrypt_stream
+                async with aclosing(chunks):
+                    async for chunk in decrypt(chunks) if envelope.key_check else chunks:
+                        await body.write(chunk)
             await body.write(b"")
         except (MaxwellError, NatsError):
             body.close()

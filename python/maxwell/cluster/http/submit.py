@@ -35,7 +35,7 @@ from maxwell.cluster.jobs.spec import (
 from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
 from maxwell.config.batches import batch_names, is_member_name
-from maxwell.config.cores import check_cores
+from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
@@ -242,6 +242,8 @@ class SubmissionRouter:
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
+        cards = [node.gpus for node in reconciler.nodes.values() if node.state != "left"]
+        check_gpus(config, max([reconciler.metrics.gpus, *cards]), "the largest node")
         await self._member.billing.check_account(config.account)
         vm = None
         if config.vm:
@@ -268,6 +270,7 @@ class SubmissionRouter:
             funds=config.funds_uj,
             result_streams=result_streams,
             cores=config.cores,
+            gpus=config.gpus,
             memory_bytes=config.memory_max_bytes
             if vm or "memory_max" in (spec.process or {})
             else 0,
@@ -409,7 +412,11 @@ class SubmissionRouter:
             current = member.jobs.get(row.name, row)
             return current.state != "waiting" or current.fence > 0
 
-        if assignment.is_queued(row):
+        if row.gpus:
+            timeout_s = QUEUE_TIMEOUT_S if assignment.pick_node(row) else 0
+            if not await member.wait_until(is_taken, timeout_s=timeout_s):
+                return
+        elif assignment.is_queued(row):
             waited_ms = member.now_ms() - next(iter(assignment.queued.values()), member.now_ms())
             if not await member.wait_until(is_taken, timeout_s=QUEUE_TIMEOUT_S - waited_ms / 1_000):
                 return

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.cgroup_limits import available_memory_bytes, group_limits
 from maxwell.cluster.core.capacity import ProcessLoad
+from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.vm.monitors.selection import has_vm_programs
@@ -46,7 +47,9 @@ class EngineMonitor:
     def on_change(self, change: api.Change) -> None:
         """Handles a process's lifecycle event."""
         self._has_processes.set()
-        if change.change == "ended":
+        if change.change in ("paused", "resumed"):
+            store_pause(self._member, change.process)
+        elif change.change == "ended":
             self._exited.add(change.process.pid)
             self._member.reconciler.capacity.on_process_exit(
                 change.process.name, change.process.pid
@@ -62,10 +65,15 @@ class EngineMonitor:
         while True:
             self._asked_ms = self._member.now_ms()
             with suppress(MaxwellError):
-                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
-                if node.cells != reconciler.metrics.cells:
+                info = await self._engine.request(messages.GetNode(), messages.NodeInfo)
+                node = info.node
+                if (node.cells, node.usable_gpus) != (
+                    reconciler.metrics.cells,
+                    reconciler.metrics.gpus,
+                ):
                     reconciler.request_heartbeat()
-                reconciler.metrics = _with_metrics(reconciler.metrics, node, self._full_mw)
+                reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
+                reconciler.metrics = _with_metrics(reconciler.metrics, info, self._full_mw)
             self._asked_ms = None
             await asyncio.sleep(METRICS_INTERVAL_S)
 
@@ -80,8 +88,14 @@ class EngineMonitor:
                 request = messages.ListProcesses(batches=False)
                 processes = (await self._engine.request(request, messages.ProcessList)).processes
             before, sleeping = sleeping, {p.pid for p in processes if self._is_sleeping(p)}
+            usable_gpus = self._member.reconciler.metrics.gpus
             loads = {
-                p.name: ProcessLoad(p.pid, p.pid in before and p.pid in sleeping, p.memory_bytes)
+                p.name: ProcessLoad(
+                    p.pid,
+                    p.pid in before and p.pid in sleeping,
+                    p.memory_bytes,
+                    len(p.gpus) or (p.gpus_awaited if p.gpus_awaited <= usable_gpus else 0),
+                )
                 for p in processes
                 if p.outcome is None and p.pid not in self._exited
             }
@@ -94,20 +108,23 @@ class EngineMonitor:
             await asyncio.sleep(max(SAMPLE_INTERVAL_S, SAMPLE_S_PER_PROCESS * len(processes)))
 
     def _is_sleeping(self, process: api.Process) -> bool:
-        if process.state != "pending":
-            return process.state in ("blocked", "broke")
+        if process.paused or process.state != "pending":
+            return process.paused or process.state in ("blocked", "broke")
         # A node that cannot fund or start a batch's job must not go on to take the whole batch.
         row = self._member.jobs.get(process.name)
         return row is None or not row.batch or row.retry_delay_ns > 0
 
 
-def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
-    capacity_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
+def _with_metrics(before: NodeRow, info: messages.NodeInfo, full_mw: int) -> NodeRow:
+    node, headroom_mw = info.node, full_mw - info.cpu_power_mw
+    if node.power_cap_mw is not None:
+        headroom_mw = min(headroom_mw, node.power_cap_mw - node.power_mw)
     return replace(
         before,
         cells=node.cells,
+        gpus=node.usable_gpus,
         price_ppm=max(1_000_000, node.price_ppm),
-        headroom_mw=max(0, capacity_mw - node.power_mw),
+        headroom_mw=max(0, headroom_mw),
         power_mw=node.power_mw,
         runs_vms=before.runs_vms or has_vm_programs(),
     )

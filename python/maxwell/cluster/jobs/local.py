@@ -18,6 +18,7 @@ from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.engine_submission import UNWRITABLE, latest_pid, submit_attempt
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
+from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.result_delivery import SavedResults
@@ -291,6 +292,7 @@ class LocalJobs:
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
         request = replace(request, restarts=row.restarts, attempts=attempt_history(row))
+        request = replace(request, paused_by="owner" if row.is_paused else None)
         async with self._member.billing.funding(row):
             return await self._submit(row, request)
 
@@ -333,6 +335,8 @@ class LocalJobs:
         results = SavedResults()
         if row is not None and row.fence == fence:
             discount_ppm = row.discount_ppm
+            if process.paused_by_user != row.is_paused:  # The API process may have missed an event.
+                store_pause(self._member, process)
             if row.vm is not None:
                 vm_exit = await self._member.vms.on_exit(row, process)
             if vm_exit.checkpoint and process.cause == "node_shutdown" and not had_ended:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 EXTEND_PATH: Final = "/v1/cluster/reservations"
 POLL_INTERVAL_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
+GPU_POWER_MW: Final = 700_000
+"""The power to reserve for a card, which can go from idle to full load between two polls."""
 REQUIRED_S: Final = 2
 """Seconds of spending to reserve even if that empties the account, as a local top-up does."""
 PREFERRED_S: Final = 120
@@ -41,7 +43,7 @@ class RemoteTopUps:
     async def reserve_initial(self, row: JobRow, energy_max_uj: int | None) -> int:
         """Reserves credits for a job's first top-ups; returns them plus the initial funds."""
         with suppress(MaxwellError):  # `maintain` retries.
-            return await self._extend(row, row.fence, row.funds, energy_max_uj)
+            return await self._extend(row, row.fence, row.funds, energy_max_uj, is_first=True)
         return row.funds
 
     async def reserve_balance(self, row: JobRow, credits: int) -> int:
@@ -76,6 +78,7 @@ class RemoteTopUps:
                         reserved,
                         process.energy_max_uj,
                         paid_credits=process.paid_credits,
+                        gpu_uj=0 if process.gpu is None else process.gpu.energy_uj,
                         spending_mw=process.power_mw * max(PPM, process.price_ppm) // PPM,
                     )
                 if reserved > previous:
@@ -92,20 +95,27 @@ class RemoteTopUps:
         *,
         paid_credits: int = 0,
         spending_mw: int = 0,
+        gpu_uj: int = 0,
+        is_first: bool = False,
     ) -> int:
         """Extends a reservation of `reserved` credits if it is low, and returns its new total."""
         attempt = next((one for one in row.lives if one.fence == fence), None)
         if attempt is None:
             return reserved
         cores = row.cores or self._member.reconciler.metrics.cells
-        per_second = 1_000 * max(spending_mw, cores * CORE_POWER_MW_DEFAULT)
+        per_second = 1_000 * max(
+            spending_mw,
+            cores * CORE_POWER_MW_DEFAULT + row.gpus * GPU_POWER_MW,
+        )
         base = row.funds + paid_credits - sum(top_up.credits for top_up in attempt.gifts)
         required, preferred = base + REQUIRED_S * per_second, base + PREFERRED_S * per_second
         if energy_max_uj is not None:
             required, preferred = min(required, energy_max_uj), min(preferred, energy_max_uj)
         if reserved >= (required + preferred) // 2:
             return reserved
-        request = batch_messages.ExtendGrant(attempt.grant, required, preferred)
+        request = batch_messages.ExtendGrant(
+            attempt.grant, required, preferred, gpu_uj, row.gpus if is_first else 0
+        )
         return max(reserved, await self._request(row, request))
 
     async def _request(self, row: JobRow, request: batch_messages.ExtendGrant) -> int:

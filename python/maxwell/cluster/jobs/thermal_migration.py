@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
+from maxwell.cluster.jobs.error_boundary import log
 from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, MaxwellError
 
@@ -75,29 +76,41 @@ class ThermalMigration:
         host, port = await controller.serve((own_address(self._config.url), 0))
         reconciler = self._member.reconciler
         reconciler.metrics = replace(
-            reconciler.metrics,
-            heat_at=f"{host} {port}",
-            pilot=controller.node,
-            discount_ppm=controller.discount_ppm,
+            reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node
         )
         reconciler.request_heartbeat()
         poll_task = asyncio.ensure_future(self._poll())
         try:
             while True:
+                previous = controller.state
                 decisions = controller.turn(self._member.now_ms())
-                heat, t_c = controller.state, controller.temperature_c
-                has_changed = heat != reconciler.metrics.heat
-                reconciler.metrics = replace(
-                    reconciler.metrics, heat=heat, temperature_c=round(t_c, 1)
-                )
-                if has_changed:
-                    reconciler.request_heartbeat()  # Peers must stop sending jobs to a hot node.
+                if heat.log_only and controller.state == "distress" != previous:
+                    log(
+                        f"thermal control (log only) would move or pause {len(self._hosted)} jobs "
+                        f"at {controller.temperature_c:.0f} °C ({controller.core.machine.reason})"
+                    )
+                self._publish(controller)
                 for decision in decisions:  # The new state tells evacuations from other moves.
                     self._apply(decision)
                 await asyncio.sleep(CONTROL_INTERVAL_S)
         finally:
             poll_task.cancel()
             await controller.close()
+
+    def _publish(self, controller: ThermalController) -> None:
+        """Updates the thermal state that peers see."""
+        reconciler = self._member.reconciler
+        state = controller.state if controller.is_active else ""
+        has_changed = state != reconciler.metrics.heat
+        t_c = None if controller.sensor.is_missing else round(controller.temperature_c, 1)
+        reconciler.metrics = replace(
+            reconciler.metrics,
+            heat=state,
+            temperature_c=t_c,
+            discount_ppm=controller.discount_ppm if controller.is_active else 0,
+        )
+        if has_changed:
+            reconciler.request_heartbeat()  # Peers must stop sending jobs to a hot node.
 
     def drain(self, *, is_on: bool) -> None:
         """Sets whether the thermal controller rejects incoming jobs."""
@@ -122,8 +135,8 @@ class ThermalMigration:
         """Periodically updates the thermal controller with local jobs and peer addresses."""
         while True:
             with suppress(MaxwellError):
-                node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
-                self._power_mw = node.power_mw
+                info = await self._engine.request(messages.GetNode(), messages.NodeInfo)
+                self._power_mw = info.cpu_power_mw
                 listing = await self._engine.request(
                     messages.ListProcesses(batches=False), messages.ProcessList
                 )
@@ -161,13 +174,17 @@ class ThermalMigration:
                 self._member.now_ms()
             ):
                 self._job_power_mw[name] = power_mw[name] or self._job_power_mw.get(name, JOB_MW)
+                if row.gpus:  # Its power includes its cards, which do not heat the CPU.
+                    cpu_mw = max(self._power_mw - int(self._config.idle_mw), JOB_MW)
+                    self._job_power_mw[name] = min(self._job_power_mw[name], cpu_mw)
             number = thermal_job_id(row)
             hosted[number] = name
+            lacks_gpus = row.gpus > 0 and not (attempt.target or reconciler.pick_node(row))
             controller.host(
                 number,
                 power_mw=self._job_power_mw.get(name, JOB_MW),
                 value_ppm=1_000_000,
-                pinned=not row.is_movable,
+                pinned=lacks_gpus or not row.is_movable,
             )
         for number in self._hosted.keys() - hosted.keys():
             self._job_power_mw.pop(self._hosted[number], None)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from nats.errors import Error as NatsError
-from nats.js.api import ConsumerConfig, DiscardPolicy, StreamConfig
+from nats.js.api import ConsumerConfig, DiscardPolicy, StreamConfig, StreamInfo
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
 from maxwell.cluster.core import row_versions
@@ -350,7 +350,10 @@ class ClusterStore:
     async def _check_revision(self) -> int:
         """Returns the stream's latest revision, or forces a resync if it has rolled back."""
         seen = self.last_revision
-        last: int = (await self._js.stream_info(STREAM)).state.last_seq
+        info = await self._js.stream_info(STREAM)
+        last: int = info.state.last_seq
+        if last < seen and not _is_from_leader(info):
+            raise NatsError  # A replica can lag behind, so `listen` asks again.
         if last < seen or self._has_lost_writes:
             self.last_revision, self._has_lost_writes, self._needs_load = 0, False, True
             self._on_rollback()
@@ -393,6 +396,15 @@ async def create_stream(js: Any, config: StreamConfig) -> StreamConfig:  # noqa:
             if error.err_code not in _NO_REPLICAS:
                 raise
             return (await js.add_stream(config, num_replicas=1)).config
+
+
+def _is_from_leader(info: StreamInfo) -> bool:
+    """Returns whether the leader answered. During an election, any replica can."""
+    group = info.cluster
+    if group is None or not group.replicas:
+        return True
+    # The server that answers lists only its peers as replicas.
+    return bool(group.leader) and all(peer.name != group.leader for peer in group.replicas)
 
 
 def _stream() -> StreamConfig:

@@ -7,7 +7,7 @@ backpressure and detects disconnected readers.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -19,7 +19,7 @@ from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, MutableMapping
+    from collections.abc import AsyncGenerator, Callable, MutableMapping
     from typing import Any
 
     from starlette.types import ASGIApp
@@ -34,7 +34,12 @@ RESPONSE_TIMEOUT_S: Final = 30.0
 STREAM_AFTER_S: Final = 0.1
 """A response that takes longer than this is streamed."""
 ACK_TIMEOUT_S: Final = 60.0
-"""Timeout for a reader to acknowledge a chunk."""
+"""Timeout for a reader to acknowledge a chunk, unless it reports that it is stalled."""
+PING_INTERVAL_S: Final = 1.0
+STALL_MAX_S: Final = 86_400.0
+"""The longest wait for a stalled reader."""
+_STALLED: Final = b"stalled"
+_PING_SUFFIX: Final = ".ping"
 _NOTIFICATION: Final = b"\xc1"
 """The first byte of a notification, which MessagePack never uses."""
 
@@ -48,6 +53,8 @@ class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
     body: bytes = b""
     inbox: str = ""
     """The subject for streamed chunks. If empty, the response is a single message."""
+    answers_pings: bool = False
+    """Older nodes ignore this field."""
 
 
 class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -129,37 +136,52 @@ class Relay:
         return RelayResponse(head.status, head.kind, content)
 
     async def stream(
-        self, node: str, path: str, *, timeout_s: float = RESPONSE_TIMEOUT_S
-    ) -> tuple[RelayResponse, AsyncIterator[bytes]]:
-        """Sends a GET request; returns the response head and an iterator over the whole body."""
-        path, _, query = path.partition("?")
-        inbox = self._client.new_inbox()
-        try:
-            subscription = await self._client.subscribe(inbox)
-        except NatsError as error:
-            raise _unresponsive_error(node) from error
-        try:
-            head = await self._request(
-                node, RelayRequest("GET", path, query, b"", inbox), timeout_s
-            )
-        except BaseException:
-            with suppress(NatsError):
-                await subscription.unsubscribe()
-            raise
+        self,
+        node: str,
+        path: str,
+        *,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
+        may_stall: bool = False,
+    ) -> tuple[RelayResponse, AsyncGenerator[bytes]]:
+        """Sends a GET request; returns the response head and an iterator over the whole body.
 
-        async def chunks() -> AsyncIterator[bytes]:
+        With `may_stall`, the peer waits until the caller closes the iterator, for
+        example while a client's pager is not reading.
+        """
+        path, _, query = path.partition("?")
+        inbox, is_stalled = self._client.new_inbox(), False
+
+        async def answer(ping: Message) -> None:
+            with suppress(NatsError):
+                await ping.respond(_STALLED if is_stalled else b"")
+
+        async with AsyncExitStack() as stack:
             try:
+                subscription = await self._client.subscribe(inbox)
+                stack.push_async_callback(_unsubscribe, subscription)
+                if may_stall:
+                    pings = await self._client.subscribe(inbox + _PING_SUFFIX, cb=answer)
+                    stack.push_async_callback(_unsubscribe, pings)
+            except NatsError as error:
+                raise _unresponsive_error(node) from error
+            request = RelayRequest("GET", path, query, b"", inbox, may_stall)
+            head = await self._request(node, request, timeout_s)
+            subscriptions = stack.pop_all()
+
+        async def chunks() -> AsyncGenerator[bytes]:
+            nonlocal is_stalled
+            async with subscriptions:
+                is_stalled = True
                 if head.body:
                     yield head.body
                 while head.has_more:
+                    is_stalled = False
                     message = await subscription.next_msg(timeout=None)
+                    is_stalled = True
                     await message.respond(b"")
                     if not message.data:
                         return
                     yield message.data
-            finally:
-                with suppress(NatsError):
-                    await subscription.unsubscribe()
 
         return head, chunks()
 
@@ -176,6 +198,11 @@ class Relay:
                 Address(host=node), requests.RawResponse(head.status, head.body)
             )
         return head
+
+
+async def _unsubscribe(subscription: Subscription) -> None:
+    with suppress(NatsError):
+        await subscription.unsubscribe()
 
 
 def _unresponsive_error(node: str) -> NodeError:
@@ -251,9 +278,30 @@ class _Responder:
             if not self._content and not self._is_done:
                 self._has_content.clear()
             if chunk or self._is_done:
-                await self._client.request(self._request.inbox, chunk, timeout=ACK_TIMEOUT_S)
+                await self._deliver(chunk)
             if not chunk and self._is_done:
                 return
+
+    async def _deliver(self, chunk: bytes) -> None:
+        """Sends a chunk and waits for its acknowledgement, for as long as the reader is stalled.
+
+        A ping fails at once if the reader has left. A chunk that NATS lost still times out.
+        """
+        inbox, request = self._request.inbox, self._client.request
+        if not self._request.answers_pings:
+            await request(inbox, chunk, timeout=ACK_TIMEOUT_S)
+            return
+        ack = asyncio.ensure_future(request(inbox, chunk, timeout=STALL_MAX_S))
+        try:
+            async with asyncio.timeout(ACK_TIMEOUT_S) as limit:
+                while not (await asyncio.wait([ack], timeout=PING_INTERVAL_S))[0]:
+                    with suppress(TimeoutError):
+                        reply = await request(inbox + _PING_SUFFIX, b"", timeout=PING_INTERVAL_S)
+                        if reply.data == _STALLED:
+                            limit.reschedule(asyncio.get_running_loop().time() + ACK_TIMEOUT_S)
+            ack.result()
+        finally:
+            ack.cancel()
 
     def _finish(self) -> None:
         self._is_done = True

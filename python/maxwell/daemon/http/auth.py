@@ -1,25 +1,23 @@
 """Token authentication for TCP listeners.
 
-Browsers exchange the token for a cookie. To prevent CSRF, cookie-authenticated writes must be
-same-origin. Plain HTTP is accepted only from loopback and, to prevent DNS rebinding, only with a
-local `Host` header.
+A browser exchanges the token for a key, which the web UI keeps in its origin's storage and sends as
+a bearer token. Pages on other ports, such as a job's published server, can neither read nor use it.
+Plain HTTP is accepted only from loopback and, to prevent DNS rebinding, only with a local `Host`.
 """
 
 from __future__ import annotations
 
-import hashlib
 import hmac
-import html
-from http.cookies import CookieError, SimpleCookie
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs, parse_qsl, urlencode
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
 
+from maxwell.daemon.http.cookies import cookie_value, expiring_cookies, is_browser, login_cookie
 from maxwell.daemon.http.grant_auth import grant_of
 from maxwell.daemon.http.responses import error_response
-from maxwell.daemon.http.routes import HTML_TYPE, TEXT_TYPE
+from maxwell.daemon.http.routes import TEXT_TYPE
 from maxwell.errors import NodeError
 from maxwell.util.ip_classification import is_loopback
 
@@ -28,11 +26,6 @@ if TYPE_CHECKING:
 
     from maxwell.api.auth_token import ReloadingToken
 
-# Use a meta refresh: browsers omit `SameSite=Strict` cookies on a redirect from a cross-site link.
-_LOGIN_PAGE: Final = (
-    '<!doctype html><meta http-equiv="refresh" content="0;url={}"><link rel="icon" href="data:,">'
-    "<title>Maxwell</title>"
-)
 _LOCAL: Final = frozenset({"localhost", "127.0.0.1", "[::1]"})
 
 
@@ -55,6 +48,7 @@ class TokenAuthMiddleware:
             return
         headers = Headers(scope=scope)
         response = self._check_transport(scope, headers) or self._authenticate(scope, headers)
+        send = expiring_cookies(headers, send)
         await (self._app if response is None else response)(scope, receive, send)
 
     def _check_transport(self, scope: Scope, headers: Headers) -> Response | None:
@@ -84,11 +78,16 @@ class TokenAuthMiddleware:
     def _authenticate(self, scope: Scope, headers: Headers) -> Response | None:
         """Checks credentials. Returns an error or login response, or None to proceed."""
         token, scheme, host = str(self._token), scope["scheme"], headers.get("host", "")
-        bearer = headers.get("authorization", "")
-        if bearer[:7].lower() == "bearer " and _constant_time_equals(bearer[7:].strip(), token):
+        kind, _, bearer = headers.get("authorization", "").partition(" ")
+        if kind.lower() == "bearer" and (
+            _constant_time_equals(bearer.strip(), token)
+            or _constant_time_equals(bearer.strip(), _browser_key(token, scope))
+        ):
             return None
-        cookie = _cookie_name(token, scheme)
-        if _constant_time_equals(_request_cookie(headers, cookie), token):
+        # A cookie jar that version 0.1.0 filled holds the token itself.
+        if (cookie := cookie_value(headers, token, scheme)) and any(
+            _constant_time_equals(cookie, key) for key in (_cookie_key(token, scope), token)
+        ):
             is_allowed = (
                 scope["method"] in ("GET", "HEAD") or headers.get("origin") == f"{scheme}://{host}"
             )
@@ -100,13 +99,12 @@ class TokenAuthMiddleware:
         if grant_of(headers):
             return None  # `GrantAuthMiddleware` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
-        if is_page and _constant_time_equals(_token_of(scope["query_string"]), token):
-            flags = "Path=/; HttpOnly; SameSite=Strict" + ("; Secure" if scheme == "https" else "")
-            set_cookie = f"{cookie}={token}; {flags}"
-            return Response(
-                _login_page(scope["query_string"]),
-                headers={"content-type": HTML_TYPE, "set-cookie": set_cookie},
-            )
+        if is_page:
+            offered = _token_of(scope["query_string"])
+            if _constant_time_equals(offered, token):
+                return _log_in(token, scope, headers)
+            if not offered and is_browser(headers):
+                return None  # A navigation cannot send the key, and the page contains no data.
         error = _unauthorized_error("missing or invalid API token")
         if is_page:
             text = f"{error.message}\n{error.hint}\n"
@@ -120,21 +118,25 @@ def _constant_time_equals(text: str, token: str) -> bool:
     return hmac.compare_digest(text.encode(errors="replace"), token.encode())
 
 
-def _cookie_name(token: str, scheme: str) -> str:
-    """Returns a per-node cookie name, because all ports of a host share cookies.
+def _browser_key(token: str, scope: Scope) -> str:
+    """Returns a credential that is valid only on this listener's port.
 
-    The name also depends on the scheme: browsers do not let plain HTTP overwrite a secure cookie.
+    If the node moves to another port, a job may get the old one, and with it the browser's storage.
     """
-    start = "__Host-maxwell" if scheme == "https" else "maxwell"
-    return f"{start}-{hashlib.sha256(token.encode()).hexdigest()[:8]}"
+    _, port = scope.get("server") or ("", 0)
+    return _derive_key(token, scope, f"web UI {port}")
 
 
-def _request_cookie(headers: Headers, name: str) -> str:
-    try:
-        cookie = SimpleCookie(headers.get("cookie", "")).get(name)
-    except CookieError:
-        return ""
-    return "" if cookie is None else cookie.value
+def _cookie_key(token: str, scope: Scope) -> str:
+    """Returns a credential that is valid only as a script's cookie, which no page can send."""
+    return _derive_key(token, scope, f"cookie {scope['scheme']}")
+
+
+def _derive_key(token: str, scope: Scope, purpose: str) -> str:
+    """Keeps a local client's key to the loopback, which sandboxes and tenants cannot reach."""
+    client, _ = scope["client"] or ("", 0)
+    place = "local" if is_loopback(client) else "remote"
+    return hmac.new(token.encode(), f"{place} {purpose}".encode(), "sha256").hexdigest()
 
 
 def _unauthorized_error(text: str) -> NodeError:
@@ -146,10 +148,16 @@ def _unauthorized_error(text: str) -> NodeError:
     )
 
 
-def _login_page(query: bytes) -> str:
-    """Returns a page that redirects to the requested view, without the token."""
-    view = urlencode([pair for pair in parse_qsl(query.decode("latin-1")) if pair[0] != "token"])
-    return _LOGIN_PAGE.format(html.escape(f"/?{view}" if view else "/"))
+def _log_in(token: str, scope: Scope, headers: Headers) -> Response:
+    from maxwell.daemon.http.web_ui import login_response
+
+    query = parse_qsl(scope["query_string"].decode("latin-1"))
+    view = urlencode([pair for pair in query if pair[0] != "token"])
+    response = login_response(_browser_key(token, scope), f"/?{view}" if view else "/")
+    if not is_browser(headers):
+        cookie = login_cookie(headers, token, scope["scheme"], _cookie_key(token, scope))
+        response.headers["set-cookie"] = cookie
+    return response
 
 
 def _token_of(query: bytes) -> str:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
 FEED_LINES_MAX: Final = 10_000
 """Maximum event backlog; slower subscribers are disconnected."""
+_PAUSE_CHANGES: Final = ("paused", "resumed")
 
 R = TypeVar("R", bound=msgspec.Struct)
 
@@ -82,10 +83,12 @@ class ProcessWatch:
 class EventQueue:
     """One subscriber's queue of JSON event lines, which are encoded once and shared.
 
-    If `samples` is true, the subscriber also receives metrics once a second.
+    If `samples` is true, the subscriber also receives metrics once a second. `pauses` adds the
+    changes `paused` and `resumed`, which released clients cannot decode.
     """
 
-    def __init__(self, *, samples: bool) -> None:
+    def __init__(self, *, samples: bool, pauses: bool = False) -> None:
+        self.pauses: Final = pauses
         self.samples: Final = samples
         self._changes: deque[bytes] = deque()
         self._sample = b""
@@ -343,7 +346,7 @@ class EngineClient:
                     for watch in self._watches.pop(change.process.pid, ()):
                         watch.process = change.process
                         watch.wake()
-                self._broadcast(change, is_sample=False)
+                self._broadcast(change, is_pause=change.change in _PAUSE_CHANGES)
             case Sampled(sample):
                 self._broadcast(sample, is_sample=True)
             case ResultLines():
@@ -358,8 +361,14 @@ class EngineClient:
             case Ready():
                 pass
 
-    def _broadcast(self, event: msgspec.Struct, *, is_sample: bool) -> None:
-        feeds = [feed for feed in self._feeds if feed.samples or not is_sample]
+    def _broadcast(
+        self, event: msgspec.Struct, *, is_sample: bool = False, is_pause: bool = False
+    ) -> None:
+        feeds = [
+            feed
+            for feed in self._feeds
+            if (feed.samples or not is_sample) and (feed.pauses or not is_pause)
+        ]
         if feeds:
             line = self._encode(event) + b"\n"
             for feed in feeds:

@@ -49,7 +49,7 @@ _GRANTABLE_KEYS: Final = frozenset(option.key for option in JOB_OPTIONS if optio
 """`maxwell.daemon.services.tenants` applies the operator's limits to their values."""
 _TENANT_UMASK: Final = 0o022
 """Replaces the client's umask, which would also apply to host processes."""
-_UNMODIFIED_RESPONSES: Final = (["logs"], ["directory"])
+_UNMODIFIED_RESPONSES: Final = (["logs"], ["directory"], ["exec"], ["archive"])
 
 
 def grant_of(headers: Headers) -> str:
@@ -143,6 +143,11 @@ def issuer_key_for(token: str) -> str:
     return trusted_issuer(token, issuer_key(), ADOPTED_ISSUERS)
 
 
+def is_tenant() -> bool:
+    """Returns whether a grant is the only credential of the current request."""
+    return _IS_GRANT_ONLY.get()
+
+
 def is_operator_with_grant() -> bool:
     """Returns whether the node's owner sent the current request with a grant."""
     return bool(REQUEST_GRANT.get()) and not _IS_GRANT_ONLY.get()
@@ -164,7 +169,10 @@ def check_submission(body: Submission) -> None:
             hint=hint,
         )
     forbidden = sorted(process.keys() - _GRANTABLE_KEYS)
-    if "command" in process and not requests_vm(process):
+    if "gpus" in process:
+        forbidden = ["gpus"]
+        hint = "a grant's jobs cannot use GPUs; ask the node's owner to submit it"
+    elif "command" in process and not requests_vm(process):
         forbidden = ["command"]  # The other settings would only obscure the cause.
     elif "command" in process:
         fields = {"inputs": body.inputs, "masked_files": body.masked_files, "carry": body.carry}

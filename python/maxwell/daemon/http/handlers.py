@@ -23,7 +23,10 @@ from maxwell.daemon.http.grant_auth import (
     read_grant_terms,
     restrict_tenant,
 )
+from maxwell.daemon.http.job_access import JobAccess
+from maxwell.daemon.http.job_archive import ArchiveService
 from maxwell.daemon.http.job_calls import calls_response
+from maxwell.daemon.http.job_exec import ExecService
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
@@ -71,6 +74,8 @@ class Handlers:
         self._uploads = uploads
         self._throttle = LogFollowThrottle()
         self._directories = WorkDirectoryService(engine, uploads)
+        access = JobAccess(engine)
+        self._commands, self._archives = ExecService(access), ArchiveService(access)
         self._probing = asyncio.Lock()
 
     async def submit(self, request: Request) -> Response:
@@ -196,6 +201,24 @@ class Handlers:
         await self._directories.delete(_name(request))
         return Response(status_code=204)
 
+    async def exec(self, request: Request) -> Response:
+        return await self._commands.start(request)
+
+    async def exec_input(self, request: Request) -> Response:
+        return await self._commands.input(request)
+
+    async def archive(self, request: Request) -> Response:
+        return await self._archives.download(request)
+
+    async def put_archive(self, request: Request) -> Response:
+        return await self._archives.upload(request)
+
+    async def pause(self, request: Request) -> Response:
+        return await self._process_response(messages.Pause(_name(request)))
+
+    async def resume(self, request: Request) -> Response:
+        return await self._process_response(messages.Resume(_name(request)))
+
     async def kill(self, request: Request) -> Response:
         reason = (await read_json_body(request, api.Kill)).reason
         return await self._process_response(messages.Kill(_name(request), reason))
@@ -301,7 +324,8 @@ class Handlers:
 
     async def events(self, request: Request) -> Response:
         """Streams events as newline-delimited JSON."""
-        feed = EventQueue(samples=_query(request, "events").flag("samples"))
+        query = _query(request, "events")
+        feed = EventQueue(samples=query.flag("samples"), pauses=query.flag("pauses"))
         self._engine.subscribe(feed)
         return ClosingStreamingResponse(
             self._event_lines(request, feed), LINES_TYPE, lambda: self._engine.unsubscribe(feed)
@@ -341,14 +365,7 @@ class Handlers:
         if REQUEST_GRANT.get():
             await self._engine.request(messages.ListGrants(), messages.GrantList)
 
-    async def _process_response(
-        self,
-        operation: messages.GetProcess
-        | messages.Kill
-        | messages.Give
-        | messages.Allow
-        | messages.Rebid,
-    ) -> Response:
+    async def _process_response(self, operation: messages.Operation) -> Response:
         """Sends an engine request and responds with the resulting process status."""
         return json_response(
             (await self._engine.request(operation, messages.ProcessList)).processes[0]

@@ -26,7 +26,10 @@ from maxwell.grants.job_names import SEPARATOR, unqualified_name
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-_PROCESS_PATH: Final = re.compile(rf"{api.API}/processes/([^/]+)(/\w+)?")
+_PROCESS_PATH: Final = re.compile(rf"{api.API}/processes/([^/]+)(/\w+|/exec/[^/]+)?")
+_STATUS_RESOURCES: Final = (None, "/wait", "/kill", "/fund", "/bid", "/pause", "/resume")
+"""The subresources that return a job's status. Job output and files must pass unchanged."""
+_UNKNOWN_JOB: Final = b'{"code":"MX2002"'
 _CHOICES_MAX: Final = 10
 _ID_PREFIX_LENGTH_MIN: Final = 4
 
@@ -46,7 +49,7 @@ class JobAliasMiddleware:
             send = short_names.with_short_names(send, partial(self._shorten_list, {**scope}))
         elif path == f"{api.API}/events":
             send = short_names.with_short_names(send, short_names.shorten_event)
-        elif match and match[2] not in ("/calls", "/logs", "/why"):
+        elif match and match[2] in _STATUS_RESOURCES:
             send = short_names.with_short_names(send, short_names.shorten_status)
         if match is None:
             await self._app(scope, receive, send)
@@ -61,7 +64,9 @@ class JobAliasMiddleware:
                 await send(message)
 
         await self._app({**scope}, body.record, hold_not_found)
-        names = await self._resolve(match[1], scope) if not_found and body.is_replayable else []
+        # A missing file is also a 404, and must not be looked up in another job.
+        is_unknown = b"".join(part.get("body", b"") for part in not_found).startswith(_UNKNOWN_JOB)
+        names = await self._resolve(match[1], scope) if is_unknown and body.is_replayable else []
         if len(names) == 1:
             path = f"{api.API}/processes/{names[0]}{match[2] or ''}"
             await self._app({**scope, "path": path}, body.replay, send)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api import daily_usage
+from maxwell.api import daily_usage, exec_models
 from maxwell.api import models as api
 from maxwell.daemon.http.responses import JSON_TYPE
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
@@ -25,7 +25,7 @@ _ERROR_DESCRIPTIONS: Final = {
     400: "Invalid request",
     402: "Insufficient energy",
     404: "Process, account or grant not found",
-    409: "The name, account or submission ID is in use",
+    409: "The name, account or submission ID is in use, or the job is paused or not ready",
     411: "Missing Content-Length header",
     413: "Request or file too large",
     507: "The disk is full or the upload quota is exhausted",
@@ -43,7 +43,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     for name, schema in components.items():
-        module = next((m for m in (daily_usage, call_list) if hasattr(m, name)), api)
+        module = next(m for m in (daily_usage, call_list, api, exec_models) if hasattr(m, name))
         for record in getattr(module, name).__mro__:
             if record.__module__ == module.__name__:
                 _describe_fields(schema["properties"], record)

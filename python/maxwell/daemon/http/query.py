@@ -60,7 +60,7 @@ def _value(parameter: Parameter, text: str) -> bool | int | str:
         expected = "a non-negative integer"
     elif parameter.kind == "day":
         value, expected = _day(text), "a date"
-    elif text not in parameter.choices:
+    elif parameter.choices and text not in parameter.choices:
         value = None
     if value is None:
         raise ConfigError(

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import AccountDay
+from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest, ExecStatus
 from maxwell.records.call_list import CallGap, ModelCall
 
 if TYPE_CHECKING:
@@ -58,6 +59,72 @@ _PROCESS_PATH: Final = f"{api.API}/processes/{{name}}"
 _ACCOUNT_PATH: Final = f"{api.API}/accounts/{{name}}"
 _GRANTS: Final = f"{api.API}/grants"
 _UPLOAD_PATH: Final = f"{api.API}/uploads/{{digest}}"
+
+RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
+    Route(
+        "exec",
+        "POST",
+        f"{_PROCESS_PATH}/exec",
+        "Run a command in a VM or confined job and stream its events; disconnecting ends it",
+        JsonLines((ExecEvent,)),
+        body=ExecRequest,
+        error_statuses=(400, 404, 409, 413),
+    ),
+    Route(
+        "exec_input",
+        "POST",
+        f"{_PROCESS_PATH}/exec/{{id}}",
+        "Send input, a terminal size or a signal to a command",
+        ExecStatus,
+        body=ExecInput,
+        error_statuses=(400, 404, 409, 413),
+    ),
+    Route(
+        "archive",
+        "GET",
+        f"{_PROCESS_PATH}/archive",
+        "Download a file or directory of a VM or confined job as a tar archive",
+        ContentTypes((api.TAR_TYPE,)),
+        parameters=(
+            Parameter("path", "The source, relative to the job's directory", "string"),
+            Parameter("follow", "Follow `path` if it is a symlink"),
+            Parameter("file", "Require `path` to lead to a regular file"),
+        ),
+        error_statuses=(400, 404, 409),
+    ),
+    Route(
+        "put_archive",
+        "PUT",
+        f"{_PROCESS_PATH}/archive",
+        "Extract a tar archive in a VM or confined job",
+        None,
+        status=204,
+        body=bytes,
+        parameters=(
+            Parameter("path", "The destination, relative to the job's directory", "string"),
+            Parameter("rename", "Unless `path` is a directory, store the only top entry as `path`"),
+            Parameter("file", "Store the archive's only file as `path`, creating its parents"),
+        ),
+        error_statuses=(400, 404, 409, 507),
+    ),
+    Route(
+        "pause",
+        "POST",
+        f"{_PROCESS_PATH}/pause",
+        "Pause a job until it is resumed",
+        api.Process,
+        error_statuses=(400, 404, 409),
+    ),
+    Route(
+        "resume",
+        "POST",
+        f"{_PROCESS_PATH}/resume",
+        "Resume a paused job",
+        api.Process,
+        error_statuses=(400, 402, 404, 409),
+    ),
+)
+"""The routes that only the job's own node can serve, and that may take any length of time."""
 
 ROUTES: Final[Sequence[Route]] = (
     Route(
@@ -171,6 +238,7 @@ ROUTES: Final[Sequence[Route]] = (
         status=204,
         error_statuses=(400, 404, 409),
     ),
+    *RUNNING_JOB_ROUTES,
     Route(
         "kill",
         "POST",
@@ -329,6 +397,7 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter(
                 "samples", "Include a status sample of the node and its processes every second"
             ),
+            Parameter("pauses", "Include the changes `paused` and `resumed`"),
         ),
     ),
     Route("metrics", "GET", "/metrics", "Get Prometheus metrics", ContentTypes((METRICS_TYPE,))),

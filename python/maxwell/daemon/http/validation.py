@@ -126,6 +126,12 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
             code="MX1009",
             hint="move the files into the working directory, or omit --carry to run on this node",
         )
+    if body.carry and body.process is not None and body.process.get("publish"):
+        raise ConfigError(
+            "publish: cannot be used with --carry, because a port cannot follow its job",
+            code="MX1009",
+            hint="omit --carry, and submit the job to the node on which you want the port",
+        )
     if body.carry and body.process and "command" in body.process and not requests_vm(body.process):
         requested_patterns(body.process)  # The cluster applies them when it copies the directory.
         process = {key: value for key, value in body.process.items() if key != "exclude"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import html
 import json
 import re
 from importlib.resources import files
@@ -15,13 +16,28 @@ from maxwell.daemon.http.routes import HTML_TYPE
 from maxwell.observe.status_text import LABELS
 
 _SCRIPT: Final = re.compile(r'<script src="([\w.]+)"></script>')
+_LOGIN_PAGE: Final = (
+    '<!doctype html><script>localStorage.setItem("maxwell-key", "{key}")</script>'
+    '<meta http-equiv="refresh" content="0;url={view}"><link rel="icon" href="data:,">'
+    "<title>Maxwell</title>"
+)
+
+
+def login_response(key: str, view: str) -> Response:
+    """Returns a page that stores a hexadecimal key, and then replaces itself with `view`."""
+    return _html_response(_LOGIN_PAGE.format(key=key, view=html.escape(view)), "no-store")
 
 
 def page_response() -> Response:
-    """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
+    """Returns the web UI. It must contain no data, because browsers get it without a login."""
     text = _SCRIPT.sub(lambda match: f"<script>\n{_read(match[1])}</script>", _read("page.html"))
     # Insert the labels before hashing the script. Escaping `<` keeps them from closing the element.
     text = text.replace("__LABELS__", json.dumps(LABELS).replace("<", r"\u003c"))
+    return _html_response(text, "no-cache")
+
+
+def _html_response(text: str, cache_control: str) -> Response:
+    """Returns a page with a policy that allows only its own scripts and styles, by hash."""
     policy = "; ".join(
         (
             "default-src 'none'",
@@ -40,7 +56,7 @@ def page_response() -> Response:
             "content-type": HTML_TYPE,
             "content-security-policy": policy,
             "referrer-policy": "no-referrer",
-            "cache-control": "no-cache",
+            "cache-control": cache_control,
         },
     )
 

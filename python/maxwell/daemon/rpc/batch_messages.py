@@ -34,6 +34,10 @@ class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
     required_credits: int
     preferred_credits: int
     """A higher total, which may take only a tenth of the payer's spare credits."""
+    gpu_uj: int = 0
+    """The energy that the attempt's GPUs have used so far."""
+    starting_gpus: int = 0
+    """The attempt's number of cards, in its first request only."""
 
 
 class Bill(msgspec.Struct, frozen=True):

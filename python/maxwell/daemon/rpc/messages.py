@@ -31,6 +31,7 @@ from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOp
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.states import Role
 
 DEFAULT_ACCOUNT: Final = "default"
 """The account that pays for processes that specify none."""
@@ -111,6 +112,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
 
     The engine owns the directory once it has accepted the submission.
     """
+    paused_by: Role | None = None
+    """The author of a `maxwell pause` that applied to the job's previous attempt."""
 
 
 class Kill(msgspec.Struct, frozen=True, tag="end"):
@@ -119,6 +122,26 @@ class Kill(msgspec.Struct, frozen=True, tag="end"):
     name: str
     reason: str
     cause: Cause = "kill_requested"
+
+
+class Pause(msgspec.Struct, frozen=True, tag="pause"):
+    """Pauses a process until `Resume`. The response is sent once it is frozen or on disk."""
+
+    name: str
+    role: Role = "owner"
+
+
+class Resume(msgspec.Struct, frozen=True, tag="resume"):
+    """Undoes `Pause`. The response is sent once the process can run again."""
+
+    name: str
+    role: Role = "owner"
+
+
+class GetExecSocket(msgspec.Struct, frozen=True, tag="get_exec_socket"):
+    """Looks up the socket that runs commands in a job's sandbox. The response is `ExecSocket`."""
+
+    name: str
 
 
 class SuspendVm(msgspec.Struct, frozen=True, tag="suspend_vm"):
@@ -283,6 +306,9 @@ Operation: TypeAlias = (
     | Submit
     | SyncBatches
     | Kill
+    | Pause
+    | Resume
+    | GetExecSocket
     | SuspendVm
     | ResumeVm
     | Give
@@ -364,6 +390,17 @@ class VmSuspended(msgspec.Struct, frozen=True, tag="vm_suspended"):
     size_bytes: int
 
 
+class ExecSocket(msgspec.Struct, frozen=True, tag="exec_socket"):
+    """The response to `GetExecSocket`."""
+
+    process: Process
+    path: str
+    """Empty while the job is pending or starting, and for a job without a sandbox."""
+    is_sandboxed: bool
+    """Whether the job is a VM or a confined command."""
+    is_tenant: bool
+
+
 class Text(msgspec.Struct, frozen=True, tag="text"):
     """The response to `Explain`: human-readable text."""
 
@@ -404,6 +441,8 @@ class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
     """The response that carries the node's status."""
 
     node: Node
+    cpu_power_mw: int = 0
+    """The node's power without GPUs, for thermal control."""
 
 
 Result: TypeAlias = (
@@ -412,6 +451,7 @@ Result: TypeAlias = (
     | ProcessList
     | SubmitResult
     | VmSuspended
+    | ExecSocket
     | ClusterBatches
     | Shares
     | Text

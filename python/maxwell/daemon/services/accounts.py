@@ -306,6 +306,10 @@ class AccountManager:
             "reserving the energy in advance",
         )
 
+    def cover_gpus(self, name: str, energy_uj: int, cards: int) -> None:
+        """Mints credits for GPUs on another node; see `Economy.cover_gpus`."""
+        self._engine.economy.cover_gpus(name, energy_uj, cards=cards)
+
     def _income_cap(self, name: str) -> int:
         """Returns the maximum income, in credits, that an account may accumulate."""
         return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // PPM
@@ -355,4 +359,5 @@ def log_mint_limits(engine: AuctionEngine) -> None:
         opening_credits=ledger.minted("opening"),
         budget_credits=ledger.minted("budget"),
         power_mw=engine.config.power_mw or 0,
+        covers_gpus=engine.economy.covers_gpus,
     )

@@ -155,11 +155,11 @@ class BatchManager:
         return name in self._batches
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
-        """Returns a batch's newest job if it is waiting at one of the host's limits."""
+        """Returns a batch's newest job if it is waiting for GPUs or at one of the host's limits."""
         if (batch := self._batches.get(name)) is None:
             return None
         entry = self._engine.processes.by_name.get(member_name(name, batch.cursor.last_index))
-        return entry if entry and entry.shortage and entry.exit_status is None else None
+        return entry if entry and entry.awaits_resources and entry.exit_status is None else None
 
     def check_is_process(self, name: str) -> None:
         """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""

@@ -296,9 +296,13 @@ class GrantManager:
                 | messages.Give(name=name, is_account=False)
                 | messages.Rebid(name=name)
                 | messages.WriteStdin(name=name)
+                | messages.GetExecSocket(name=name)
             ):
                 name = self._resolve_name(holder, name, find)
                 return execute(request.number, replace(operation, name=name))
+            case messages.Pause(name=name) | messages.Resume(name=name):
+                name = self._resolve_name(holder, name, find)
+                return execute(request.number, replace(operation, name=name, role="holder"))
             case messages.Allow():
                 raise GrantError(
                     "only the node's owner can raise a job's limit or resume a looping job",

@@ -17,7 +17,6 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.energy.model import Provenance
-from maxwell.engine.core.process_state import PAUSED_STATE
 from maxwell.engine.core.process_state import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.units import format_power
@@ -94,14 +93,16 @@ class MetricsCollector:
             node=node,
             parts_uj=self._high_water_uj,
             unattributed_uj=split.unattributed,
-            metered_uj=by_provenance(reading),
+            metered_uj=by_provenance(reading, engine.energy.gpu_uj),
+            gpu_uj=engine.energy.gpu_uj,
             hours=reading.hours,
             modelled_hours=reading.modelled_hours,
             credits=engine.economy.totals({}),
             states={state: states[state] for state in _STATES},
             endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
             succeeded=self._succeeded,
-            paused=sum(e.slot is not None and e.slot.state == PAUSED_STATE for e in active),
+            paused=sum(e.is_paused and not e.is_paused_by_user for e in active),
+            paused_by_user=sum(e.is_paused and e.is_paused_by_user for e in active),
             cells_lost=sum(cell.restarts + cell.is_abandoned for cell in engine.cell_pool),
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
@@ -131,7 +132,7 @@ class MetricsCollector:
         ]
 
 
-def by_provenance(reading: NodeReading) -> dict[str, int]:
+def by_provenance(reading: NodeReading, gpu_uj: int = 0) -> dict[str, int]:
     """Splits metered energy into hardware-measured and modelled microjoules."""
     metered: dict[str, int] = dict.fromkeys(get_args(Provenance), 0)
     if reading.counted_uj:
@@ -139,6 +140,7 @@ def by_provenance(reading: NodeReading) -> dict[str, int]:
         metered["modelled"] = reading.metered_uj - reading.counted_uj
     else:
         metered[reading.provenance] = reading.metered_uj
+    metered["silicon"] += gpu_uj
     return {name: uj for name, uj in metered.items() if uj}
 
 
@@ -158,8 +160,8 @@ def status_line(engine: AuctionEngine, storage_error: MaxwellError | None = None
         return f"not accepting work: {storage_error.message}"
     count = len(engine.processes.current)
     power = f"{format_power(engine.stats.power_mw)}"
-    if engine.config.power_mw is not None:
-        power += f" of {format_power(engine.config.power_mw)}"
+    if engine.power_cap_mw is not None:
+        power += f" of {format_power(engine.power_cap_mw)}"
     line = f"{count:,} process{'' if count == 1 else 'es'}, {power}"
     if engine.cell_pool.ejection_reason is not None:
         line += "; kernel scheduler ejected, using the freezer"

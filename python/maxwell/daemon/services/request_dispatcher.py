@@ -6,6 +6,7 @@ Most requests are handled immediately; submissions wait for compilation
 
 from __future__ import annotations
 
+import os
 import time
 from datetime import UTC, datetime
 from functools import partial
@@ -83,6 +84,7 @@ _READ_ONLY_REQUESTS: Final = (
     *(
         messages.ListProcesses,
         messages.GetProcess,
+        messages.GetExecSocket,
         messages.Explain,
         messages.ListAccounts,
         messages.GetNode,
@@ -159,6 +161,7 @@ class RequestDispatcher:
         self._started_at = _now_text()
         self._exited = ExitHistory(persistent, (journal.logs, journal.calls), journal.retention)
         engine.start_gate.is_enabled = True
+        engine.pauses.on_change = self._publish_event
         self._restarts = RestartTracker()
         engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
         self._exit_count = 0
@@ -302,6 +305,16 @@ class RequestDispatcher:
         )
         self._awaiting_commit.append(number)
 
+    def _respond_with_status(
+        self, number: int, entry: ProcessEntry, error: MaxwellError | None
+    ) -> None:
+        if error is not None:
+            self._respond(number, messages.ErrorResult(error.code, error.message, error.hint))
+        elif self.storage_error is not None:
+            self._respond(number, _uncommitted_error(self.storage_error))
+        else:
+            self._respond(number, messages.ProcessList([process_status(entry)]))
+
     def on_commit_failed(self, error: MaxwellError) -> None:
         """Blocks writes after a storage error, and fails requests that await a commit."""
         self.storage_error = error
@@ -399,6 +412,14 @@ class RequestDispatcher:
                 status = ExitStatus("killed", cause, reason)
                 self._kill_without_restart(self._require_active(name), status)
                 return messages.ProcessList([self._find(name)])
+            case messages.Pause(name=name) | messages.Resume(name=name):
+                entry = self._require_active(name)
+                action = "pause" if isinstance(operation, messages.Pause) else "resume"
+                on_done = partial(self._respond_with_status, number, entry)
+                self._engine.pauses.request(entry, action, on_done, operation.role)
+                return None
+            case messages.GetExecSocket(name=name):
+                return _exec_socket(self._require_active(name))
             case messages.SuspendVm(name=name):
                 self._vms.suspend(self._require_active(name), partial(self._respond, number))
                 return None
@@ -457,7 +478,7 @@ class RequestDispatcher:
                 used = final_usage(found.record) if found and found.process.name == name else Used()
                 return messages.UsageResult(used)
             case messages.GetNode():
-                return messages.NodeInfo(self._node())
+                return messages.NodeInfo(self._node(), self._engine.stats.cpu_power_mw)
             case messages.GetMetrics():
                 return self._metrics.snapshot(self._node())
             case messages.SetSampling(on=on):
@@ -659,11 +680,13 @@ class RequestDispatcher:
         due_ns = self._engine.clock.elapsed_ns + delay_ns
         restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
         restarted.restarts = entry.restarts + 1
+        restarted.paused_by = entry.paused_by
         restarted.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
         restarted.folder, restarted.prior = entry.folder, entry.usage
         self._restarts.record_attempt(restarted, delay_ns)
         self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
         self._persistent.delete_process(entry)
+        restarted.last_ports = entry.last_ports
         self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
         self._publish_event("restarted", restarted)
         return True
@@ -697,7 +720,7 @@ class RequestDispatcher:
             started_at=self._started_at,
             uptime_ms=engine.clock.elapsed_ns // 1_000_000,
             cells=len(engine.cell_pool.open),
-            power_cap_mw=engine.config.power_mw,
+            power_cap_mw=engine.power_cap_mw,
             power_mw=engine.stats.power_mw,
             price_ppm=engine.stats.price_ppm,
             energy_uj=engine.stats.metered_uj,
@@ -709,10 +732,24 @@ class RequestDispatcher:
             state=str(self._state),
             vm_progress=self._journal.vm_progress,
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
+            heat=None if engine.thermal is None else engine.thermal.view(),
             scheduler=engine.cell_pool.active_scheduler,
             scheduler_ejection=engine.cell_pool.ejection_reason,
             scheduler_ejections=engine.cell_pool.ejection_count,
+            gpus=tuple(
+                api.Gpu(uuid=card.uuid, name=card.name, state=state, reason=reason)
+                for card, state, reason in (() if engine.gpus is None else engine.gpus.states())
+            ),
         )
+
+
+def _exec_socket(entry: ProcessEntry) -> messages.ExecSocket:
+    return messages.ExecSocket(
+        process_status(entry),
+        entry.exec_socket if entry.is_scheduled and os.path.exists(entry.exec_socket) else "",
+        is_sandboxed=entry.capabilities.enterable and entry.config.confine,
+        is_tenant=entry.config.is_tenant,
+    )
 
 
 def _uncommitted_error(error: MaxwellError) -> messages.ErrorResult:

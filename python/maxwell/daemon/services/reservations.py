@@ -46,6 +46,8 @@ class ReservationManager:
         self._grants = grants
         self._accounts = accounts
         self._usage = usage
+        self._gpu_uj: dict[str, int] = {}
+        """The GPU energy that each open share has reported."""
 
     def handle(self, operation: ReservationOperation) -> Shares:
         """Handles a request.
@@ -94,12 +96,15 @@ class ReservationManager:
         shares = {f".{k}": request.credits for k in range(min(count, SHARES_MAX))}
         allowance = Allowance(energy_uj=sum(shares.values()))
         self._grants.open(PREFIX + id_, GrantRow(payer, HOLDER, shares=shares), allowance)
+        self._gpu_uj |= {id_ + suffix: 0 for suffix in shares}
         return {id_ + suffix: credits for suffix, credits in shares.items()}
 
     def _extend(self, request: ExtendGrant) -> dict[str, int]:
         if (found := self._find(request.grant)) is None:
             return {}
         name, suffix, row = found
+        if request.gpu_uj or request.starting_gpus:
+            self._cover_gpus(request.grant, row, request.gpu_uj, request.starting_gpus)
         reserved, required = row.shares[suffix], request.required_credits
         available = reserved + self._ledger.balance(row.payer)
         spare = max(0, available - required)
@@ -113,6 +118,8 @@ class ReservationManager:
         if (found := self._find(bill.grant)) is None:
             return
         name, suffix, row = found
+        self._cover_gpus(bill.grant, row, (bill.used or Used()).gpu_uj)
+        del self._gpu_uj[bill.grant]
         shares = dict(row.shares)
         self._ledger.move(name, row.payer, min(shares.pop(suffix), self._ledger.balance(name)))
         if shares:
@@ -122,6 +129,12 @@ class ReservationManager:
         charged = max(0, min(bill.credits, self._ledger.balance(row.payer)))
         self._ledger.expire(row.payer, charged)
         self._usage.record_bill(row.payer, replace(bill.used or Used(), paid_credits=charged))
+
+    def _cover_gpus(self, share: str, row: GrantRow, total_uj: int, cards: int = 0) -> None:
+        # The previous boot may have covered an unknown share's total already.
+        before_uj = self._gpu_uj.get(share, total_uj)
+        self._gpu_uj[share] = max(before_uj, total_uj)
+        self._accounts.cover_gpus(row.payer, self._gpu_uj[share] - before_uj, cards)
 
     def _find(self, share: str) -> tuple[str, str, GrantRow] | None:
         """Returns the account name, suffix and row of a share that is still open."""

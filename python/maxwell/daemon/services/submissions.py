@@ -26,6 +26,7 @@ from maxwell.daemon.services.reward_funding import with_unique_rewards
 from maxwell.daemon.services.tenants import check_tenant_vm
 from maxwell.daemon.storage.checkpoints import continue_vm
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
+from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
@@ -147,6 +148,10 @@ class SubmissionManager:
         self._names = NameGenerator(exited_names)
         self._recovered: dict[int, ProcessRow] = {}
         self._previous_pids: Mapping[int, int] = {}
+        engine.listeners.on_bound = self._save
+
+    def _save(self, entry: ProcessEntry) -> None:
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
         """Resubmits the previous boot's processes; see `RequestDispatcher.resume`."""
@@ -163,6 +168,7 @@ class SubmissionManager:
                 restarts=row.restarts,
                 attempts=row.attempts,
                 replicates_usage=row.replicates_usage,
+                paused_by=row.paused_by,
             )
             self._admit(_PendingSubmission([], request, (config,), number))
         for template in self._batches.templates:
@@ -219,6 +225,9 @@ class SubmissionManager:
             own_models = operation.models if uses_own_models(process, operation) else ()
             self._catalog.check(process, own_rewards, [model.name for model in own_models])
             self._catalog.check_reward_owners(process, own_rewards)
+            # The cluster has checked its own jobs against all nodes.
+            if self._engine.gpus is not None and not (operation.cluster_job or operation.epoch):
+                self._engine.gpus.check(process)
             self._payers.accounts.check_funds(process, operation.accounts)
             processes.append(replace(process, name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
@@ -349,6 +358,7 @@ class SubmissionManager:
                 pending.request.replicates_usage,
             )
             entry.restarts, entry.attempts = pending.request.restarts, pending.request.attempts
+            entry.paused_by = pending.request.paused_by
             if pending.request.epoch:
                 self._engine.processes.set_lease_epoch(entry, pending.request.epoch)
             entry.folder, entry.is_attached = Path(pending.request.folder), pending.request.attach
@@ -356,7 +366,7 @@ class SubmissionManager:
                 entry.vm.checkpoint = Path(pending.request.checkpoint)
             if pending.previous_number is not None:
                 self._adopt_recovered(entry, pending.previous_number)
-            self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+            self._save(entry)
             if pending.request.attach:
                 self._open_input(entry)
             self._publish("submitted", entry)
@@ -394,6 +404,7 @@ class SubmissionManager:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
         processes = list(pending.processes)
         if pending.previous_number is None:
+            check_ports(processes)
             work, loaded = pending.request, compiled.resources or LoadedResources()
             processes = with_unique_rewards(work)
             for submitted, process in zip(work.processes, processes, strict=True):
@@ -419,6 +430,7 @@ class SubmissionManager:
         """Restores the submission time and reward state of a process from the previous boot."""
         row = self._recovered.pop(previous_number)
         entry.registered_s = row.taken_in_s
+        entry.last_ports = row.ports
         if row.continuation is not None:
             continue_vm(entry, row.continuation, self._checkpoints)
             self._logs.continue_log(previous_number, entry.number)

@@ -68,6 +68,7 @@ def check_tenant_capacity(
     """Checks that a VM and its grant's `active` VMs fit the limits; raises `ConfigError`."""
     grant = grant_of(process.account)
     others = [p for p in active if p.is_tenant and not p.index and grant_of(p.account) == grant]
+    _check_ports(node, process, others)
     disk_bytes = tenant_disk_bytes(node)
     for resource, limit in (("memory", node.tenant_memory_max_bytes), ("disk", disk_bytes)):
         used = sum(_reserved_bytes(other)[resource] for other in others)
@@ -108,8 +109,38 @@ def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
     return {}
 
 
+def _copies(process: ProcessConfig) -> int:
+    return min(process.count, process.parallel or 1)
+
+
+def _check_ports(node: NodeConfig, process: ProcessConfig, others: list[ProcessConfig]) -> None:
+    if not process.publish:
+        return
+    if not (limit := node.tenant_ports_max):
+        raise ConfigError(
+            "publish: this node does not let grant holders publish ports",
+            code="MX1009",
+            hint="ask the node's owner to allow it with `maxwell up --tenant-ports-max`",
+        )
+    for mapping in process.publish:
+        if mapping.host_port:
+            raise ConfigError(
+                f"publish: a grant holder cannot choose host port {mapping.host_port}",
+                code="MX1009",
+                hint=f"use --publish {mapping.port}; `maxwell ps` shows the port that it gets",
+            )
+    total = sum(_copies(job) * len(job.publish) for job in (process, *others))
+    if total > limit:
+        raise ConfigError(
+            f"publish: the grant's VMs would publish {total} ports, but are limited to {limit}",
+            code="MX1006",
+            hint="wait for other jobs to exit, or ask the node's owner to raise `maxwell up "
+            "--tenant-ports-max`",
+        )
+
+
 def _reserved_bytes(process: ProcessConfig) -> dict[str, int]:
-    copies = min(process.count, process.parallel or 1)
+    copies = _copies(process)
     return {
         "memory": copies * max(process.memory_max_bytes, VM_BYTES_MIN),
         "disk": copies * process.disk_max_bytes,

@@ -108,7 +108,7 @@ class Checkpoints(UsageStore):
         return replica
 
     def _unreported_uj(self, entry: ProcessEntry) -> int:
-        """Returns the most energy the process could pay for CPU time after its last checkpoint.
+        """Returns the most energy the process could pay for after its last checkpoint.
 
         Returns 0 if the process has no `energy_max` limit.
         """
@@ -117,6 +117,8 @@ class Checkpoints(UsageStore):
             return 0
         price_ppm = max(PPM, 0 if entry.slot is None else entry.slot.price_ppm)
         max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
+        if entry.gpu is not None:
+            max_uj += entry.gpu.limit_mw * 1_000 * UNREPORTED_S
         if not (config.top_up or config.default_budget_uj):
             max_uj = min(max_uj, self._engine.economy.ledger.statement(entry.pid).balance)
         used_uj = entry.prior.plus(entry.local_uj, entry.worst_case).used_uj

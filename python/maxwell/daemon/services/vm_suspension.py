@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import logging
-import shutil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.checkpoints import CLUSTER_CHECKPOINTS_DIR, continuation_of
+from maxwell.daemon.storage.checkpoints import continuation_of, give_to_cluster
 from maxwell.engine.core.process_state import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.suspension import suspend_error
 
@@ -91,25 +90,10 @@ class VmSuspender:
         if entry.vm is None or not entry.vm.is_preserved:
             return False
         if entry.epoch:
-            self._hand_over(entry)
+            if (checkpoint := entry.vm.checkpoint) is not None:
+                give_to_cluster(checkpoint, self._state, entry.number, entry.admitted.digest)
             return False
         entry.continuation = continuation_of(entry)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self.preserved.append(entry.config)
         return True
-
-    def _hand_over(self, entry: ProcessEntry) -> None:
-        """Gives the checkpoint of a cluster job to the cluster, which decides where it runs."""
-        if entry.vm is None or (checkpoint := entry.vm.checkpoint) is None:
-            return
-        from maxwell.vm.images.store import find_image
-        from maxwell.vm.images.usage import pin_image
-
-        target = self._state / CLUSTER_CHECKPOINTS_DIR / f"pid-{entry.number}"
-        try:
-            target.parent.mkdir(mode=0o700, exist_ok=True)
-            checkpoint.rename(target)
-            if (image := find_image(entry.admitted.digest)) is not None:
-                pin_image(image.path, target)
-        except OSError:
-            shutil.rmtree(checkpoint, ignore_errors=True)  # The job follows its restart policy.

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.cose import Signer
     from maxwell.records.ledger_types import ProcessStatement
+    from maxwell.records.run_metrics import ProcessRecord
 
 EPOCH_NS: Final = 60 * NS_PER_S
 """Minimum interval between receipts for a running process."""
@@ -191,7 +192,7 @@ class AuditLog(Accounting):
         for entry in entries:
             self._add(entry, slots[entry.pid], ledger, reading, None)
         totals = msgspec.structs.asdict(ledger.totals({}))
-        self._sign(totals | {"income": ledger.income_paid()})
+        self._sign(totals | {"income": ledger.income_paid()}, ledger.sums.gpu_minted)
 
     def end(
         self,
@@ -213,6 +214,7 @@ class AuditLog(Accounting):
         slot: Slot | None,
         *,
         name: str,
+        record: ProcessRecord | None = None,
     ) -> None:
         """Writes the final receipt and exit event of a process lost in a daemon crash.
 
@@ -223,11 +225,12 @@ class AuditLog(Accounting):
             statement: the process's final ledger statement.
             slot: the process's last usage counters; None if they were lost, as in a power failure.
             name: the process name for the exit event.
+            record: the process's exit record.
         """
         if self._book.has_chain(process):
             self._add_receipt(
                 process,
-                lost_receipt_values(self._book.last(process), statement, slot),
+                lost_receipt_values(self._book.last(process), statement, slot, record),
                 "lost",
             )
         fields = {"outcome": "lost", "cause": NODE_CRASH.cause, "reason": NODE_CRASH.reason}
@@ -395,7 +398,7 @@ class AuditLog(Accounting):
         )
         self._key = self._bytes = 0
 
-    def _sign(self, totals: dict[str, int] | None = None) -> None:
+    def _sign(self, totals: dict[str, int] | None = None, gpu_minted: int = 0) -> None:
         """Signs the current batch, optionally including the ledger totals in `totals`."""
         batch, position = self._batch, self._book.position
         events = "".join(batch.lines).encode()
@@ -404,6 +407,7 @@ class AuditLog(Accounting):
             events_bytes=position.events_bytes + len(events),
             events_hash=self._digest.digest(),
             books=totals,
+            gpu_minted=gpu_minted,
         )
         statement, receipts = self._book.batch(self._dates.now_ns(), batch_state)
         batch.item, batch.receipts = encode([statement, receipts]), []

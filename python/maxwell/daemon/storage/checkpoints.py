@@ -7,13 +7,17 @@ it, and has the balance and the bill so far.
 from __future__ import annotations
 
 import shutil
+import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from maxwell.engine.core.vm_status import Continuation
+from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.records.job_usage import NO_USAGE
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -32,6 +36,69 @@ _CUMULATIVE_FIELDS: Final = (
     *("slices", "cpu_ns", "stdout_bytes", "requests", "request_credits", "inferences", "macs"),
     *("inference_uj", "proof_uj", "claims_paid", "claims_refused"),
 )
+
+
+class PausedVm(msgspec.Struct, frozen=True, kw_only=True):
+    """The checkpoint of a VM that its user has paused, which outlasts a crash of the daemon."""
+
+    checkpoint: str
+    """The name of the checkpoint's directory."""
+    backend: str
+    is_emulated: bool
+    launched_s: float
+    """When the VM's time limit began to run in this boot, as Unix time."""
+    disk_mtime_ns: int
+
+    def is_intact(self, state: Path) -> bool:
+        """Returns whether it is complete, and no runner or `maxwell recover` has used it."""
+        path = state / CHECKPOINTS_DIR / self.checkpoint
+        return has_manifest(path) and _disk_mtime_ns(path) == self.disk_mtime_ns
+
+    def continuation(self, usage: ProcessRecord, balance_credits: int) -> Continuation:
+        return Continuation(
+            usage=usage,
+            balance_credits=balance_credits,
+            backend=self.backend,
+            is_emulated=self.is_emulated,
+            checkpoint=self.checkpoint,
+        )
+
+
+def paused_vm_of(entry: ProcessEntry, now_ns: int) -> PausedVm | None:
+    """Returns the checkpoint that a process would continue from after a crash, if any."""
+    vm = entry.vm
+    if vm is None or vm.checkpoint is None or not entry.awaits_resume or entry.is_attached:
+        return None
+    return PausedVm(
+        checkpoint=vm.checkpoint.name,
+        backend=vm.backend,
+        is_emulated=vm.is_emulated,
+        launched_s=time.time() - (now_ns - (entry.launched_ns or now_ns)) / NS_PER_S,
+        disk_mtime_ns=_disk_mtime_ns(vm.checkpoint),
+    )
+
+
+def _disk_mtime_ns(checkpoint: Path) -> int:
+    from maxwell.vm.spec import DISK
+
+    with suppress(OSError):
+        return (checkpoint / DISK).stat().st_mtime_ns
+    return 0
+
+
+def give_to_cluster(checkpoint: Path, state: Path, number: int, image_digest: str) -> None:
+    """Gives the checkpoint of process `number` to the cluster, which decides where it runs."""
+    from maxwell.vm.images.store import find_image
+    from maxwell.vm.images.usage import pin_image
+
+    target = state / CLUSTER_CHECKPOINTS_DIR / f"pid-{number}"
+    try:
+        target.parent.mkdir(mode=0o700, exist_ok=True)
+        checkpoint.rename(target)
+        if (image := find_image(image_digest)) is not None:
+            pin_image(image.path, target)
+    except OSError:
+        shutil.rmtree(checkpoint, ignore_errors=True)  # The job follows its restart policy.
 
 
 def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> ProcessRecord:

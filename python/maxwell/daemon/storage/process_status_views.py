@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.models import Process
+from maxwell.api.models import Process, PublishedPort
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import state_label
 from maxwell.records.run_metrics import ProcessRecord
+from maxwell.rent import rent_per_second
 from maxwell.units import PPM, format_bytes
 
 if TYPE_CHECKING:
@@ -88,12 +89,20 @@ def process_status(entry: ProcessEntry) -> Process:
         energy_max_uj=config.energy_max_uj,
         default_budget_uj=config.default_budget_uj,
         paused=view.paused,
+        paused_by_user=entry.is_paused_by_user,
         pause_reserve_credits=entry.pause_reserve_credits,
         limit_reached=entry.limit_reached,
         warnings=tuple(entry.warnings),
         fleet_warnings=entry.fleet_warnings,
         directory_id=config.directory_id,
     )
+    if config.gpus:
+        is_queued = entry.gpu_wait and entry.exit_status is None and not entry.awaits_resume
+        status = replace(status, gpus_awaited=config.gpus if is_queued else 0, gpus=entry.gpus)
+    if entry.gpu is not None:
+        status = replace(status, gpu=entry.gpu.bill)
+    if entry.ports:
+        status = replace(status, ports=tuple(PublishedPort(*one) for one in entry.ports.items()))
     if (vm := entry.vm) is not None:
         status = replace(status, image=vm.image, vm_backend=vm.backend)
         if entry.exit_status is None:
@@ -142,7 +151,10 @@ def explain_process(
         "It continued across a node restart. The totals cover all boots, but the samples and their "
         "times cover only the last.\n"
     )
-    return captured.get() + ("" if process.earlier is None else restarted) + bids
+    paused = "It ended during a `maxwell pause`, which stops neither rent nor time limits.\n"
+    ran_out = process.process.paused_by_user and process.record.outcome in {"bankrupt", "deadline"}
+    notes = restarted * (process.earlier is not None) + paused * ran_out
+    return captured.get() + notes + bids
 
 
 def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
@@ -165,7 +177,7 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
 
 
 def _active_text(entry: ProcessEntry) -> str:
-    from maxwell.observe.explain_linux_process import describe_model_calls
+    from maxwell.observe.explain_linux_process import describe_model_calls, gpu_lines
     from maxwell.observe.number_format import joules, price, seconds
 
     process = process_status(entry)
@@ -174,6 +186,7 @@ def _active_text(entry: ProcessEntry) -> str:
         f"(submitted {process.age_ms / 1e3:,.1f} s ago)",
         f"It has used {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and earned "
         f"{joules(process.earned_credits)}. Its balance is {joules(process.balance_credits)}.",
+        *(f"{line}." for line in gpu_lines(process.gpu, process.energy_uj)),
         f"Its bid is {price(process.bid_ppm)} credits/µJ, and the last price it paid was "
         f"{price(process.price_ppm)}.",
     ]
@@ -192,12 +205,25 @@ def _active_text(entry: ProcessEntry) -> str:
         elif left_ns > 0:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
+    elif entry.awaits_resume:
+        lines += [
+            f"`maxwell pause` has paused it. To continue, run `maxwell resume {process.name}`.",
+            f"It pays {joules(rent_per_second(process.memory_bytes))} of rent per second, and "
+            "ends when it can no longer pay or reaches its time limit.",
+        ]
+        if entry.calls is not None and (notice := entry.calls.hold.notice):
+            lines.append(f"It is also {notice}.")
     elif entry.held_credits:
         lines += [
             f"It is {entry.waiting_reason}.",
             f"It will be stopped when rent has used the remaining {joules(entry.held_credits)} of "
             "its pause reserve.",
         ]
+    elif process.paused and entry.gpu is not None:
+        lines.append(
+            f"It is short of credits, owes {joules(entry.gpu_owed_uj)} for its GPUs, and keeps "
+            f"paying for them. Add credits with `maxwell fund {process.name} ENERGY`."
+        )
     elif process.paused:
         lines += [
             f"It is paying rent from its pause reserve of {joules(process.pause_reserve_credits)} "
@@ -210,10 +236,12 @@ def _active_text(entry: ProcessEntry) -> str:
             "It gets no CPU time because its bid is below the minimum of 1 credit/µJ. Raise the "
             f"bid with `maxwell bid {process.name} 1`."
         )
-    elif process.bankrupt_in_ms is not None:
+    elif process.bankrupt_in_ms is not None and not (entry.gpus and entry.is_refilled):
         lines.append(
             f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."
         )
+    if entry.gpus:
+        lines.append(f"It holds {', '.join(entry.gpus)}.")
     if entry.thermal_quota_ppm < PPM and entry.config.bid_ppm is None:
         lines.append(
             "The node is hot, so jobs without an explicit bid share "
@@ -228,13 +256,14 @@ def _vm_lines(entry: ProcessEntry) -> list[str]:
     if (vm := entry.vm) is None:
         return []
     lines = [f"It is a VM with image {vm.image}, on {vm.backend}."]
-    if vm.state in {"suspended", "held"}:
-        why = "for a move to another node" if vm.state == "held" else "until it is funded"
+    if vm.is_on_disk:
+        until = "until it is resumed" if entry.is_paused_by_user else "until it is funded"
+        why = "for a move to another node" if vm.state == "held" else until
         size = format_bytes(vm.checkpoint_bytes)
         lines.append(f"It is on disk ({size}) {why}, and pays no rent for the guest's memory.")
     if entry.continuation is not None and entry.continuation.checkpoint:
         lines.append("It was written to disk when its node stopped, and continues from there.")
-    return lines + [f"Warning: {text}" for text in entry.warnings]
+    return lines
 
 
 def _history(entry: ProcessEntry) -> ProcessHistory:

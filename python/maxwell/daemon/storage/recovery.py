@@ -17,26 +17,44 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, give_to_cluster
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
+from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.process_state import NODE_CRASH, ProcessEntry
 from maxwell.engine.drivers.process.crash_records import collect_usage, record_prefix
-from maxwell.engine.drivers.vm.results import crash_warning
-from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
+from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
+from maxwell.engine.subsystems.receipts import (
+    credits_section,
+    erasure_section,
+    gpu_section,
+    usage_section,
+)
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
-from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES, REPLIES
+from maxwell.receipts.fields import (
+    COMPONENTS,
+    CREDITS,
+    ENERGY,
+    ERASURE,
+    GPU,
+    METERS,
+    PRICES,
+    REPLIES,
+)
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
 from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from pathlib import Path
 
     from maxwell._native import Slot, Slots
     from maxwell.config import ProcessConfig
+    from maxwell.daemon.storage.checkpoints import PausedVm
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
@@ -44,6 +62,7 @@ if TYPE_CHECKING:
     from maxwell.receipts.fields import Field
     from maxwell.receipts.receipt import Receipt
     from maxwell.records.ledger_types import ProcessStatement
+    from maxwell.records.run_metrics import ProcessRecord
 
     ReceiptValues = Mapping[int, int | str]
 
@@ -83,7 +102,7 @@ class _ModuleMetadata(NamedTuple):
     admission_credits: int
 
 
-def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
+def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> RecoveryResult:
     """Restores the ledger and settles the charges of the previous boot's processes.
 
     The changes stay in memory until `commit_boot` persists them.
@@ -102,16 +121,12 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
     usage = {} if slots is None else collect_usage(meters.path(last.boot))
     gaps = {pid: bill_gap(ledger, pid, slots_of[pid], usage[pid]) for pid in leases if pid in usage}
     slots_of |= {pid: gap.slot for pid, gap in gaps.items()}
-    returned = {pid: _close(ledger, pid, slots_of[pid], warnings) for pid in leases}
+    gpus = {pid: _gpu_charges(lease) for pid, lease in leases.items()}
+    returned = {pid: _close(ledger, pid, slots_of[pid], gpus[pid], warnings) for pid in leases}
     ledger.charge_lost()
     ended_s = persistent.store.written_s
-    notes: dict[int, str] = {}
-    for pid, lease in leases.items():
-        if (row := rows.get(lease.number)) is None or not row.config.vm:
-            continue
-        if note := crash_warning(record_prefix(meters.path(last.boot)), pid):
-            notes[pid] = note
-            warnings.append(f"{row.config.name}: {note}")
+    notes, paused = _recover_vms(leases, rows, state, record_prefix(meters.path(last.boot)))
+    warnings += [f"{rows[leases[pid].number].config.name}: {note}" for pid, note in notes.items()]
     lost = [
         LostProcess(
             lease.number,
@@ -123,6 +138,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
                 returned[pid],
                 ended_s,
                 warning=notes.get(pid),
+                gpu=gpus[pid],
             ),
             ledger.statement(pid),
             slots_of[pid],
@@ -138,7 +154,10 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
     ledger.check({})
     waiting: dict[int, ProcessRow] = {}
     for number, row in rows.items():
-        if (
+        if number in paused:
+            row = _continued(row, paused[number], lost_by_number[number].exited)
+            waiting[number] = persistent.processes[number] = row
+        elif (
             number in lost_by_number
             and row.config.restart in RESUMABLE_POLICIES
             and not row.is_attached
@@ -152,6 +171,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
                 prior=prior,
                 models=(),
                 continuation=None,
+                paused_vm=None,
             )
             waiting[number] = persistent.processes[number] = row
         elif number in lost_by_number or row.is_attached or _is_cluster_restart(row):
@@ -159,7 +179,8 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
         else:
             waiting[number] = row
     for one in lost:
-        persistent.ended[one.number] = one.exited
+        if one.number not in paused:
+            persistent.ended[one.number] = one.exited
     highest = max([last.last_pid, *leases, *rows])
     boot = max(last.boot, persistent.fence.boot) + 1
     return RecoveryResult(
@@ -171,6 +192,39 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
             number: one.pid for number, one in lost_by_number.items() if number in waiting
         },
         warnings=warnings,
+    )
+
+
+def _recover_vms(
+    leases: dict[int, LeaseRow], rows: dict[int, ProcessRow], state: Path, prefix: str
+) -> tuple[dict[int, str], dict[int, PausedVm]]:
+    """Returns the warnings of lost VMs by pid, and the VMs that continue here by number."""
+    notes: dict[int, str] = {}
+    paused: dict[int, PausedVm] = {}
+    disks = crashed_disks(prefix, leases) if any(row.config.vm for row in rows.values()) else {}
+    for pid, lease in leases.items():
+        if (row := rows.get(lease.number)) is None or not row.config.vm:
+            continue
+        if (saved := row.paused_vm) is not None and saved.is_intact(state):
+            if pid in disks:
+                disks[pid].remove()  # The checkpoint has the drives.
+            if row.is_moved_vm:
+                checkpoint = state / CHECKPOINTS_DIR / saved.checkpoint
+                give_to_cluster(checkpoint, state, lease.number, row.digest)
+            else:
+                paused[lease.number] = saved
+        elif pid in disks:
+            notes[pid] = crash_warning(disks[pid])
+    return notes, paused
+
+
+def _continued(row: ProcessRow, saved: PausedVm, exited: ExitedProcess) -> ProcessRow:
+    """Returns the row that a clean shutdown would have stored for a paused VM."""
+    return replace(
+        row,
+        prior=JobUsage(exited.process.used_uj, exited.process.models),
+        models=(),
+        continuation=saved.continuation(exited.total, exited.record.returned_credits),
     )
 
 
@@ -208,16 +262,31 @@ def _meter(slots: Slots | None, pid: int, row: LeaseRow) -> Slot | None:
     return slot if slot.pid == pid else None
 
 
-def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> int:
+def _gpu_charges(row: LeaseRow) -> GpuCharges | None:
+    """Returns a process's GPU charges as of the last commit. The crash counts as a gap."""
+    if (bill := row.gpu) is None:
+        return None
+    return GpuCharges(
+        replace(bill, gaps=bill.gaps + 1), paid_credits=bill.energy_uj - row.gpu_owed_uj
+    )
+
+
+def _close(
+    ledger: Ledger, pid: int, slot: Slot | None, gpu: GpuCharges | None, warnings: list[str]
+) -> int:
     try:
-        return ledger.close(pid, slot)
+        if slot is not None:
+            ledger.settle(pid, slot)
     except InternalError as error:
         # If the meter contradicts the ledger, trust the ledger.
         warnings.append(
             "ignored a process's usage counters because they conflict with the ledger: "
             + error.message
         )
-        return ledger.close(pid, None)
+    owed = 0
+    if gpu is not None:
+        gpu.close(owed := min(gpu.owed_uj, ledger.lease_balance(pid)))
+    return ledger.close(pid, None, owed=owed)
 
 
 def _exit_record(
@@ -228,6 +297,7 @@ def _exit_record(
     ended_s: float,
     *,
     warning: str | None,
+    gpu: GpuCharges | None,
 ) -> ExitedProcess:
     """Builds the exit record of a process lost in a daemon crash."""
     admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
@@ -243,10 +313,18 @@ def _exit_record(
     entry.inference_premium = lease.lease.host_premium
     meter = cast("Slot", _meter_from_lease(lease)) if slot is None else slot
     entry.registered_ns = meter.born_ns
-    entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
+    entry.paused_by = row.paused_by
+    began_s = row.taken_in_s if row.paused_vm is None else row.paused_vm.launched_s
+    entry.ended_ns = meter.born_ns + max(0, int((ended_s - began_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
     entry.exit_status = NODE_CRASH
     entry.warnings = [warning] if warning else []
+    if gpu is not None:
+        entry.gpu, entry.gpus = gpu, tuple(gpu.bill.cards.split(","))
+        entry.inference_uj -= gpu.paid_credits
+        entry.warnings.append(
+            "its GPU energy after the node's last record is unknown and was not billed"
+        )
     return exited_process(entry)
 
 
@@ -269,7 +347,10 @@ def _meter_from_lease(row: LeaseRow) -> SimpleNamespace:
 
 
 def lost_receipt_values(
-    last: Receipt | None, statement: ProcessStatement, slot: Slot | None
+    last: Receipt | None,
+    statement: ProcessStatement,
+    slot: Slot | None,
+    record: ProcessRecord | None = None,
 ) -> dict[int, dict[int, int | str]]:
     """Returns the values for the final receipt of a process lost in a daemon crash.
 
@@ -279,6 +360,7 @@ def lost_receipt_values(
         last: the process's previous receipt, if any.
         statement: the process's ledger statement after its final charges.
         slot: the process's usage counters, if they survived the crash.
+        record: the process's exit record, which has its GPU bill.
     """
     known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_section(slot, statement)}
     if slot is not None:
@@ -300,6 +382,11 @@ def lost_receipt_values(
         values[REPLIES.key] = last.figures[REPLIES.key]
     energy = values[ENERGY.key]
     uncollected = max(int(energy[2]), 0 if slot is None else slot.uncollected_uj)
+    if record is not None and record.gpu is not None:
+        values[GPU.key] = gpu_section(record.gpu)
+        uncollected = max(uncollected, record.uncollected_uj)
+    elif last is not None and GPU.key in last.figures:
+        values[GPU.key] = last.figures[GPU.key]
     energy |= {1: statement.burned + uncollected, 2: uncollected}
     if last is None:
         energy[3] = energy[1]  # The metering accuracy is unknown.

@@ -19,15 +19,18 @@ from maxwell.api.models import Process
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.rpc.ledger_messages import Holding
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+from maxwell.daemon.storage.checkpoints import PausedVm, paused_vm_of
 from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.engine.core.vm_status import Continuation
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.ledger_types import Lease, LedgerCounters
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.states import Role
 
 if TYPE_CHECKING:
     from maxwell.daemon.storage.backups import RollbackFence
@@ -69,6 +72,8 @@ class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
     balance: int
     results: int
     lease: Lease
+    gpu: GpuBill | None = None
+    gpu_owed_uj: int = 0
 
 
 class ProcessRow(msgspec.Struct, frozen=True):
@@ -95,6 +100,11 @@ class ProcessRow(msgspec.Struct, frozen=True):
     continuation: Continuation | None = None
     is_moved_vm: bool = False
     """Whether the cluster submitted the process with a checkpoint, which a restart deletes."""
+    paused_by: Role | None = None
+    """The author of the `maxwell pause` that applies to the job, if any."""
+    paused_vm: PausedVm | None = None
+    ports: dict[int, int] = {}
+    """The host port that each published port had last."""
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -219,7 +229,10 @@ class PersistentState:
             models=entry.worst_case if entry.exit_status is None else (),
             replicates_usage=entry.replicates_usage,
             continuation=entry.continuation,
+            ports=entry.last_ports,
             is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
+            paused_by=entry.paused_by,
+            paused_vm=paused_vm_of(entry, now_ns),
         )
 
     def delete_process(self, entry: ProcessEntry) -> None:
@@ -298,7 +311,10 @@ class PersistentState:
         if balance is None or lease is None or entry is None:
             del self.leases[pid]
             return
-        self.leases[pid] = LeaseRow(entry.number, entry.slot_index, balance, entry.results, lease)
+        gpu = None if entry.gpu is None else entry.gpu.bill
+        self.leases[pid] = LeaseRow(
+            entry.number, entry.slot_index, balance, entry.results, lease, gpu, entry.gpu_owed_uj
+        )
 
 
 def balance_name(key: Key) -> str:

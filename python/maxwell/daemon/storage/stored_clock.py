@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 from contextlib import closing, suppress
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.shared_memory_counters import system_boot_id
+from maxwell.energy.host_paths import HostPaths
 from maxwell.errors import NodeError
 from maxwell.records.node_clock import SETTLE_NS, ClockState, NodeClock
 from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 IDLE_SAVE_NS: Final = 600 * NS_PER_S
 """The most steady time that an idle node forgets when its machine goes down."""
@@ -35,7 +37,7 @@ class StoredClock:
         state = self._table.load().get(0)
         if state is None and written_s:
             state = ClockState.at(int(written_s * NS_PER_S))
-        self.clock: Final = NodeClock(state, _boot_clock_id())
+        self.clock: Final = NodeClock(state, HostPaths().boot_clock_id())
         self._saved_ns = 0
         self._pending_s = 0
 
@@ -70,13 +72,5 @@ def read_clock(state: Path) -> NodeClock:
         return NodeClock()
     with suppress(NodeError), closing(Store(state / DATABASE_FILE, is_read=True)) as store:
         rows = store.table(_TABLE, ClockState).load() if store.has_table(_TABLE) else {}
-        return NodeClock(rows.get(0), _boot_clock_id())
+        return NodeClock(rows.get(0), HostPaths().boot_clock_id())
     return NodeClock(ClockState.at(0))
-
-
-def _boot_clock_id() -> str:
-    """Identifies the boot clock, which a time namespace can offset. Empty if it is unknown."""
-    boot_id, offsets = system_boot_id(), ""
-    with suppress(OSError):
-        offsets = Path("/proc/self/timens_offsets").read_text("ascii")
-    return boot_id and " ".join([boot_id, *offsets.split()])

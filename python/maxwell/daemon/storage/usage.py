@@ -42,7 +42,7 @@ ROWS_MAX: Final = 100_000
 SAMPLE_INTERVAL_NS: Final = 5_000_000_000
 """Sampling interval. A day's last seconds may be attributed to the next day."""
 _OPEN_TABLE: Final = "usage_open"
-_REFUNDED: Final = frozenset({"energy_uj", "paid_credits", "earned_credits"})
+_REFUNDED: Final = frozenset({"energy_uj", "gpu_uj", "paid_credits", "earned_credits"})
 """Counters that recovery may reduce after a power failure; the ledger is authoritative."""
 
 Counters: TypeAlias = tuple[int, ...]
@@ -293,6 +293,7 @@ def _current_counters(entry: ProcessEntry) -> Counters:
         cpu_ns,
         count,
         cost,
+        entry.gpu_uj,
     )
 
 
@@ -306,6 +307,7 @@ def _final_counters(record: ProcessRecord) -> Counters:
         1,
         record.cpu_ns,
         *_billed(record.models),
+        record.gpu_uj,
     )
 
 

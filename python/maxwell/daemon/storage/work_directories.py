@@ -26,7 +26,8 @@ from maxwell.errors import NodeError
 from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
 from maxwell.util.archive.skipped_paths import SkippedPaths
-from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
+from maxwell.util.archive.untrusted import check_archive
+from maxwell.util.directory_quota import DIRECTORY_OVERHEAD_BYTES, QUOTA_BYTES, owner_bytes
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
     DELETED,
@@ -43,10 +44,6 @@ if TYPE_CHECKING:
     from maxwell.util.archive.directory_walk import TreeEntry
 
 WORK_DIRECTORIES_DIR: Final = "workdirs"
-QUOTA_BYTES: Final = 1 << 30
-"""The total size of one owner's directories above which uploads are rejected."""
-DIRECTORY_OVERHEAD_BYTES: Final = 1 << 20
-"""Counted for each directory, which limits an owner to 1,024 of them."""
 FREE_BYTES_MIN: Final = 256 << 20
 """The disk space that uploads and downloads must leave for the node's database."""
 RETENTION_S: Final = 86_400
@@ -82,7 +79,7 @@ class WorkDirectories:
             with self._lock:
                 self._root.mkdir(mode=0o700, exist_ok=True)
                 size = 0 if archive is None else check_archive(archive, DIRECTORY_BYTES_MAX)
-                self._check_quota(owner, size)
+                self._check_quota(directory_id, size)
                 self._fill(self.path(directory_id), archive, exclude)
         except (OSError, tarfile.TarError) as error:
             self.remove(directory_id)
@@ -160,8 +157,8 @@ class WorkDirectories:
                 elif clock.age_s(path.stat().st_mtime) > RETENTION_S:
                     remove_tree(path)
 
-    def _check_quota(self, owner: str, size: int) -> None:
-        used = sum(_size_of(path) for path in self._root.glob(f"{owner}-*"))
+    def _check_quota(self, directory_id: str, size: int) -> None:
+        used = owner_bytes(self.path(directory_id))
         if used + size + DIRECTORY_OVERHEAD_BYTES > QUOTA_BYTES:
             raise InsufficientStorage(
                 f"directory quota exceeded: earlier jobs use {size_text(used)} (maximum "
@@ -178,13 +175,6 @@ class WorkDirectories:
         if exclude:
             manifest[EXCLUDE] = (stat.S_IFDIR, *exclude)
         files.with_name(_MANIFEST).write_text(json.dumps(manifest))
-
-
-def _size_of(directory: Path) -> int:
-    with suppress(FileNotFoundError), open_directory(directory) as fd:
-        entries = walk(fd, SkippedPaths().add)
-        return DIRECTORY_OVERHEAD_BYTES + sum(ENTRY_BYTES + e.status.st_size for e in entries)
-    return 0
 
 
 def _disk_full_error() -> InsufficientStorage:

@@ -1,8 +1,8 @@
 """Discovers RAPL zones under `/sys/class/powercap/intel-rapl:*`, on Intel and AMD.
 
 Skips core and uncore zones, because the CPU package zone already includes their energy. Also skips
-the duplicate zones under `intel-rapl-mmio`. `maxwell.energy.sources.rapl` resolves the remaining
-overlap.
+the duplicate zones under `intel-rapl-mmio`, and `psys` if it could include a discrete GPU.
+`maxwell.energy.sources.rapl` resolves the remaining overlap.
 """
 
 from __future__ import annotations
@@ -13,12 +13,15 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.energy.host_paths import read_attribute
+
 if TYPE_CHECKING:
     from maxwell.energy.host_paths import HostPaths
 
-ZONES_MAX: Final = 256
-"""Maximum number of RAPL zones to scan, enough for 32 sockets with 8 zones each."""
-_ZONE: Final = re.compile(r"(?P<driver>[a-z-]+):(?P<package>\d+)(?::(?P<part>\d+))?")
+_DRIVER: Final = "intel-rapl"
+# Linux numbers the directories in hexadecimal, and the sockets in zone names in decimal.
+_ZONE: Final = re.compile(r"(?P<parent>[a-z-]+:(?P<number>[0-9a-f]+))(?P<part>:[0-9a-f]+)?")
+_SOCKET: Final = re.compile(r"package-(\d{1,9})")
 
 Kind: TypeAlias = Literal["psys", "package", "dram"]
 
@@ -32,7 +35,7 @@ _POWER_MW_MAX: Final[dict[Kind, int]] = {
 
 
 class Zone(msgspec.Struct, frozen=True, kw_only=True):
-    """A RAPL zone with a readable energy counter."""
+    """A RAPL zone and its energy counter."""
 
     domain: str
     """Unique name, such as `package-0` or `package-0/dram`."""
@@ -52,33 +55,66 @@ class Zone(msgspec.Struct, frozen=True, kw_only=True):
 
 def find_zones(host: HostPaths) -> tuple[Zone, ...]:
     """Returns the readable psys, package and DRAM zones, sorted by domain."""
+    return tuple(zone for zone in expected_zones(host) if zone.read() is not None)
+
+
+def expected_zones(host: HostPaths) -> tuple[Zone, ...]:
+    """Returns the zones that make up the machine's energy, readable or not, sorted by domain."""
     try:
-        directories = sorted(host.powercap.iterdir())[:ZONES_MAX]
+        directories = sorted(host.powercap.iterdir())
     except OSError:
         return ()
     found: dict[str, Zone] = {}
-    # `intel-rapl:…` sorts after `intel-rapl-mmio:…`; reading it last lets it win.
+    fallbacks: list[Zone] = []
     for directory in directories:
-        zone = _zone(directory)
-        if zone is not None:
+        if (zone := _zone(directory)) is None:
+            continue
+        if not directory.name.startswith(f"{_DRIVER}:"):
+            fallbacks.append(zone)
+            continue
+        if zone.domain in found:  # Only the readings can show whether this is the same counter.
+            zone = msgspec.structs.replace(zone, domain=f"{zone.domain}@{directory.name}")
+        found[zone.domain] = zone
+    kinds = {zone.kind for zone in found.values()}
+    for zone in fallbacks:
+        twin = found.get(zone.domain)
+        is_needed = zone.kind not in kinds if twin is None else twin.read() is None
+        if is_needed and zone.read() is not None:
             found[zone.domain] = zone
-    return tuple(sorted(found.values(), key=lambda zone: zone.domain))
+    zones = [*found.values(), *_absent_sockets(host, found)]
+    if any(zone.kind == "psys" for zone in zones) and host.has_discrete_gpu():
+        zones = [zone for zone in zones if zone.kind != "psys"]
+    return tuple(sorted(zones, key=lambda zone: zone.domain))
+
+
+def _absent_sockets(host: HostPaths, found: dict[str, Zone]) -> list[Zone]:
+    """Returns placeholders for the sockets that have no zone, if others have one."""
+    covered = {int(match[1]) for domain in found if (match := _SOCKET.match(domain))}
+    if not covered or len(sockets := host.socket_ids()) <= len(covered):
+        return []
+    return [_placeholder(f"package-{socket}", host.powercap) for socket in sockets - covered]
+
+
+def _placeholder(domain: str, directory: Path) -> Zone:
+    """Returns a package zone that can never be read."""
+    return Zone(domain=domain, kind="package", counter=directory, modulus_uj=None)
 
 
 def _zone(directory: Path) -> Zone | None:
     match = _ZONE.fullmatch(directory.name)
-    name = _read_text(directory / "name")
-    if match is None or name is None or _read_integer(directory / "energy_uj") is None:
+    if match is None:
         return None
+    name, number = read_attribute(directory / "name"), int(match["number"], 16)
     kind: Kind
     if name.startswith("psys"):
-        kind, domain = "psys", f"psys-{match['package']}"
+        kind, domain = "psys", f"psys-{number}"
     elif name.startswith("package"):
         kind, domain = "package", name
     elif name == "dram":
-        parent = f"{match['driver']}:{match['package']}"
-        package = _read_text(directory.parent / parent / "name") or f"package-{match['package']}"
+        package = read_attribute(directory.parent / match["parent"] / "name") or match["parent"]
         kind, domain = "dram", f"{package}/dram"
+    elif not name and not match["part"]:
+        return _placeholder(directory.name, directory)
     else:
         return None
     modulus = _read_integer(directory / "max_energy_range_uj")
@@ -87,15 +123,8 @@ def _zone(directory: Path) -> Zone | None:
     )
 
 
-def _read_text(path: Path) -> str | None:
-    try:
-        return path.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError):
-        return None
-
-
 def _read_integer(path: Path) -> int | None:
-    text = _read_text(path)
-    if text is None or not text.isdigit() or len(text) > 20:
+    text = read_attribute(path)
+    if not text.isdigit() or len(text) > 20:
         return None
     return int(text)

@@ -44,6 +44,8 @@ class Capabilities(NamedTuple):
     """A workload can call models through a gateway."""
     suspendable: bool = False
     """A workload can be written to disk. Its driver manages its pause reserve."""
+    enterable: bool = False
+    """If a workload is confined, clients can run commands in its sandbox and reach its ports."""
     always_taxed: bool = False
     """A workload pays the erasure tax even if the node does not set `command_erasure_tax`."""
     tasks: int = 0
@@ -59,7 +61,12 @@ CAPABILITIES: Final = {
         always_taxed=True,
     ),
     "process": Capabilities(
-        deterministic=False, movable=False, graceful_stop=True, model_gateway=True, tasks=6
+        deterministic=False,
+        movable=False,
+        graceful_stop=True,
+        model_gateway=True,
+        enterable=True,
+        tasks=6,
     ),
     "vm": Capabilities(
         deterministic=False,
@@ -67,6 +74,7 @@ CAPABILITIES: Final = {
         graceful_stop=True,
         model_gateway=True,
         suspendable=True,
+        enterable=True,
         always_taxed=True,
         tasks=16,
     ),
@@ -138,6 +146,32 @@ class Driver(Subsystem, ABC):
     @abstractmethod
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         """Kills a process. With `graceful_stop`, a second call forces the exit."""
+
+    def has_checkpoint(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process continues from disk. It pays rent even if it starts paused."""
+        del entry
+        return False
+
+    def on_pause_changed(self, entry: ProcessEntry) -> None:
+        """Reacts to `entry.is_paused_by_user`. Only a `suspendable` workload needs this."""
+        del entry
+
+    def is_pause_applied(self, entry: ProcessEntry) -> bool:
+        """Returns whether the work that `on_pause_changed` began is complete.
+
+        Raises:
+            MaxwellError: the work has failed.
+        """
+        del entry
+        return True
+
+    def resume_credits(self, entry: ProcessEntry) -> int:
+        """Returns the balance that a paused process must exceed to continue.
+
+        Raises:
+            MaxwellError: it cannot continue at the moment, whatever its balance.
+        """
+        return entry.pause_reserve_credits
 
     def has_timer(self, entry: ProcessEntry) -> bool:
         """Returns whether `on_settlement` must see a process even while it is idle."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from maxwell.config.schema import GPU_FLOAT_UJ
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import make_mint, open_books
@@ -60,6 +61,7 @@ class Economy:
 
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
+        covers_gpus: whether the power cap is a node's default, which does not limit GPUs.
         payers: maps each grant's account to the account that funded it. Processes paid by a grant
             bid and receive income under the funding account, so splitting a grant gives no
             advantage.
@@ -84,6 +86,7 @@ class Economy:
     ) -> None:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
+        self.covers_gpus = False
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.remote_jobs: Collection[int] = ()
@@ -163,6 +166,18 @@ class Economy:
     def has_income(self, account: str) -> bool:
         """Returns whether an account receives credits over time."""
         return self._mints_income and account in self._income_ppm
+
+    def cover_gpus(self, account: str, energy_uj: int = 0, *, cards: int = 0) -> None:
+        """Under a default power cap, mints the credits for energy that an account's GPUs used.
+
+        An account without income keeps its fixed balance, so the credits go to the common account,
+        which funded it. The recipient is also brought up to the working balance for `cards`.
+        """
+        if not self.covers_gpus:
+            return
+        recipient = account if self.has_income(account) else self.common_account
+        if credits := max(energy_uj, cards * GPU_FLOAT_UJ - self.ledger.balance(recipient)):
+            self.ledger.mint_for_gpus(recipient, credits)
 
     def may_wait(self, entry: ProcessEntry) -> bool:
         """Returns whether future income could fund a process that cannot start yet."""
@@ -288,7 +303,13 @@ class Economy:
 
     def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
         """Records a process's final charges and returns the credits refunded to its account."""
-        return self.ledger.close(entry.pid, slot)
+        if entry.gpu is None:
+            return self.ledger.close(entry.pid, slot)
+        if slot is not None:
+            self.ledger.settle(entry.pid, slot)
+        left = max(0, self.ledger.lease_balance(entry.pid) - entry.parked_credits)
+        entry.gpu.close(owed := min(entry.gpu.owed_uj, left))
+        return self.ledger.close(entry.pid, slot, owed=owed)
 
     def set_cap(self, ppm: int) -> None:
         """Sets the fraction of the power cap that is issued as credits, in parts per million."""

@@ -67,6 +67,7 @@ class NodeEnergy:
         learns_idle: whether the idle power was measured and may be revised downward.
         by_hour: whether provenance covers recent hours instead of the whole run.
         read_cpu: returns CPU times; by default, those of this process and all its children.
+        warn: receives a warning when an energy counter fails.
     """
 
     def __init__(
@@ -77,16 +78,19 @@ class NodeEnergy:
         learns_idle: bool = False,
         by_hour: bool = False,
         read_cpu: Callable[[], CpuTimes] | None = None,
+        warn: Callable[[str], None] | None = None,
     ) -> None:
         self._model = model
         self._cells: list[MeteredCell] = []
+        self.gpu_uj = 0
+        """The energy billed for GPUs. `split` includes it; `read`, which prices CPUs, does not."""
         self._virtual_ns = virtual_ns
         self._cpu = CpuMeter()
         self._charged_uj: Callable[[], int] = int
         clock = time.monotonic_ns if virtual_ns is None else virtual_ns
         read = self._cpu if virtual_ns is None else self._virtual_cpu
         self._meter = NodeMeter(
-            model, clock, read_cpu or read, learns_idle=learns_idle, by_hour=by_hour
+            model, clock, read_cpu or read, learns_idle=learns_idle, by_hour=by_hour, warn=warn
         )
 
     @property
@@ -172,4 +176,6 @@ class NodeEnergy:
             reading = msgspec.structs.replace(
                 reading, metered_uj=processes_uj + reading.idle_uj + system
             )
+        elif self.gpu_uj:
+            reading = msgspec.structs.replace(reading, metered_uj=reading.metered_uj + self.gpu_uj)
         return attribute(reading, processes_uj, system)

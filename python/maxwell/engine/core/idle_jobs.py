@@ -66,7 +66,8 @@ class IdleJobs:
                 self._processes.rest(entry)
 
     def _is_idle(self, entry: ProcessEntry, slot: Slot) -> bool:
-        if entry.is_low(slot) or (entry.is_refilled and STATES.get(slot.state) == "broke"):
+        is_broke = STATES.get(slot.state) == "broke" and not entry.awaits_resume
+        if entry.is_low(slot) or (entry.is_refilled and is_broke):
             return False  # It needs a top-up as soon as its account has credits, or a warning.
         is_stopping = entry.calls is not None and entry.calls.is_exhausted
         return entry.is_steady and not (is_stopping or entry.revoking or self._has_timer(entry))

@@ -46,6 +46,7 @@ class Journal:
         receipts: the receipt writer, if the journal's owner has set one.
         warnings: warnings for the run report.
         on_progress: called, on any thread, with each step of a VM's slow preparation.
+        on_notice: called with a line that the user needs, such as a published port's address.
         on_warning: called with the name of a running process and a new warning about it.
     """
 
@@ -63,6 +64,7 @@ class Journal:
         self.receipts: Accounting | None = None
         self.warnings: list[str] = []
         self.on_progress: Callable[[str], None] = lambda _: None
+        self.on_notice: Callable[[str], None] = lambda _: None
         self.on_warning: Callable[[str, str], None] = lambda _name, _text: None
         self._on_start = on_start
         self._on_view = on_view

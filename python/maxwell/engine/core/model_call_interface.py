@@ -18,6 +18,7 @@ class CallCredits(Protocol):
 
     is_paid: bool
     account_paid: int
+    pending: int
 
     @property
     def account_held(self) -> int: ...

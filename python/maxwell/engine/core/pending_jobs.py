@@ -27,6 +27,10 @@ class PendingJobs:
         self._scanned = (0, 0)
         self._next_start_ns: float = inf
 
+    def rescan(self) -> None:
+        """Makes the next epoch scan the queue."""
+        self._next_start_ns = 0
+
     def take_due(self) -> Iterator[ProcessEntry]:
         """Yields the jobs to try to start in this epoch."""
         if not self._needs_scan():
@@ -36,7 +40,7 @@ class PendingJobs:
         for entry in list(self._processes.pending.values()):
             if entry.config.start_after_ns > now_ns:
                 self._next_start_ns = min(self._next_start_ns, entry.config.start_after_ns)
-            elif not (entry.is_queued or entry.shortage):
+            elif not (entry.is_queued or entry.awaits_resources):
                 yield entry
 
     @property

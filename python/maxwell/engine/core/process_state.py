@@ -14,7 +14,7 @@ from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory, is_retryable_f
 from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
-from maxwell.records.states import Outcome, ProcessState
+from maxwell.records.states import Outcome, ProcessState, Role
 from maxwell.records.status_snapshot import ProcessView
 from maxwell.rent import rent_per_second
 from maxwell.units import NS_PER_S, PPM
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyBasis
+    from maxwell.engine.core.gpu_charges import GpuCharges
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.vm_status import Continuation, VmStatus
@@ -171,10 +172,28 @@ class ProcessEntry:
         """Whether the process is waiting for a slot in a fleet's batch."""
         self.shortage = ""
         """The host's limit that keeps the process from starting, in words; empty if none does."""
+        self.gpus: tuple[str, ...] = ()
+        """The UUIDs of the cards that a command was assigned. They remain after its exit."""
+        self.gpu_minors: tuple[int, ...] = ()
+        """The number N of each card's `/dev/nvidiaN`."""
+        self.gpu_locks: tuple[int, ...] = ()
+        """The descriptors that keep other jobs off those cards, until the command exits."""
+        self.gpu: GpuCharges | None = None
+        """The bill for those cards, once the command has started."""
+        self.gpu_wait = ""
+        """Why the process is queued for cards, in words; empty if it is not."""
         self.awaits_commit = False
         """Whether the process cannot start until the state database is written."""
         self.is_attached = False
         """Whether a daemon client supplies the process's standard input."""
+        self.exec_socket = ""
+        """The path of the Unix socket that runs commands in the job's sandbox, once it is bound."""
+        self.port_source = ""
+        """The abstract socket from which the job's host process gets its published ports."""
+        self.last_ports: dict[int, int] = {}
+        """The latest value of `ports` that was not empty. A restart prefers these host ports."""
+        self.ports: dict[int, int] = {}
+        """The host's loopback port for each port that the sandbox publishes."""
         self.calls: CallAccount | None = None
         """A command's model gateway, if it has one."""
         self.models: tuple[ModelBill, ...] = ()
@@ -193,6 +212,10 @@ class ProcessEntry:
         """The account's credits that top-ups must leave for pending processes."""
         self.pause_reserve_credits = 0
         """The part of the balance that is reserved for rent while paused; 0 disables pausing."""
+        self.paused_by: Role | None = None
+        """The author of the `maxwell pause` that applies, if any. The next attempt inherits it."""
+        self.is_stopping = False
+        """Whether a command has exited or been told to, so that it must not be kept frozen."""
         self.thermal_quota_ppm = PPM
         """The share of each core that the node's temperature leaves to automatic bidders."""
         self.kill_status: ExitStatus | None = None
@@ -250,10 +273,39 @@ class ProcessEntry:
         return self.placed and self.exit_status is None
 
     @property
+    def is_paused_by_user(self) -> bool:
+        return self.paused_by is not None
+
+    @property
+    def awaits_resume(self) -> bool:
+        """Whether the process must not run until `maxwell resume`."""
+        return self.is_paused_by_user and not self.is_stopping
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether a pause of any kind has taken effect."""
+        if self.exit_status is not None:
+            return False
+        if not self.placed:
+            return self.is_paused_by_user
+        return self.slot is not None and self.slot.state == PAUSED_STATE
+
+    @property
+    def awaits_resources(self) -> bool:
+        """Whether the process is queued for GPUs or at one of the host's limits."""
+        return bool(self.shortage or self.gpu_wait)
+
+    @property
     def waiting_reason(self) -> str | None:
         """Why the process is waiting, for the disk, at a limit of the host or for the operator."""
+        if self.awaits_resume:
+            return "paused until `maxwell resume`"
         if self.awaits_commit:
             return "waiting for the state database to record its start"
+        if self.gpu_wait:
+            return self.gpu_wait
+        if self.gpu is not None and self.gpu.is_throttled:
+            return "paused until it has the credits for its GPUs"
         if not self.shortage:
             return None if self.calls is None else self.calls.hold.notice
         return f"waiting for another job to exit, because of {self.shortage}"
@@ -296,13 +348,29 @@ class ProcessEntry:
         return self.inference_uj + self.proof_uj
 
     @property
+    def gpu_uj(self) -> int:
+        """Energy that the process's cards have used above idle."""
+        return 0 if self.gpu is None else self.gpu.bill.energy_uj
+
+    @property
+    def gpu_owed_uj(self) -> int:
+        """The portion of `gpu_uj` that has yet to be collected."""
+        return 0 if self.gpu is None else self.gpu.owed_uj
+
+    @property
+    def host_uncollected_uj(self) -> int:
+        """The energy of inferences, proofs and cards that the process could not pay for."""
+        return self.inference_uncollected_uj + (0 if self.gpu is None else self.gpu.uncollected_uj)
+
+    @property
     def energy_uj(self) -> int:
-        """Energy metered so far, including host work on behalf of the process."""
-        return (0 if self.slot is None else self.slot.energy_uj) + self.host_uj
+        """Energy metered so far, including GPUs and host work on behalf of the process."""
+        return (0 if self.slot is None else self.slot.energy_uj) + self.host_uj + self.gpu_uj
 
     @property
     def _host_credits(self) -> int:
-        return self.host_uj - self.inference_uncollected_uj + self.inference_premium
+        gpu_credits = 0 if self.gpu is None else self.gpu.paid_credits
+        return self.host_uj - self.inference_uncollected_uj + self.inference_premium + gpu_credits
 
     @property
     def paid_credits(self) -> int:
@@ -324,6 +392,8 @@ class ProcessEntry:
         """Charges since the job last started, including unpaid energy and excluding model calls."""
         calls_credits = self.request_credits if self.capabilities.model_gateway else 0
         uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
+        if self.gpu is not None:
+            uncollected_uj += self.gpu_uj - self.gpu.paid_credits
         return self.paid_credits - calls_credits + uncollected_uj
 
     @property
@@ -379,9 +449,9 @@ class ProcessEntry:
         state: ProcessState = "dead" if self.exit_status else "pending"
         if slot is not None and self.exit_status is None:
             state = STATES.get(slot.state, "ready")
-        paused = False
-        if slot is not None and slot.state == PAUSED_STATE and self.exit_status is None:
-            paused, bankrupt_in_s = True, slot.purse / rent_per_second(slot.memory_bytes)
+        paused = self.is_paused
+        if slot is not None and paused:
+            bankrupt_in_s = slot.purse / rent_per_second(slot.memory_bytes)
             if held_credits := self.held_credits:
                 bankrupt_in_s = min(slot.purse, held_credits) / rent_per_second(slot.memory_bytes)
         return ProcessView(
@@ -396,6 +466,7 @@ class ProcessEntry:
             inference_uj=self.inference_uj,
             proof_uj=self.proof_uj,
             model_uj=self.model_uj,
+            gpu_uj=self.gpu_uj,
             power_mw=power_mw,
             results=self.results,
             earned_credits=self.earned_credits,
@@ -437,7 +508,7 @@ class ProcessEntry:
             exit_code=status.exit_code,
             module_digest=self.admitted.digest,
             energy_uj=self.energy_uj,
-            uncollected_uj=slot.uncollected_uj + self.inference_uncollected_uj,
+            uncollected_uj=slot.uncollected_uj + self.host_uncollected_uj,
             paid_credits=self.paid_credits,
             earned_credits=self.earned_credits,
             rent_credits=slot.rent,
@@ -488,6 +559,7 @@ class ProcessEntry:
             energy_basis=self.energy_basis,
             vm=self._vm_record(),
             replies=self.replies,
+            gpu=None if self.gpu is None else self.gpu.bill,
         )
         return record if self.calls is None else self.calls.annotate(record)
 

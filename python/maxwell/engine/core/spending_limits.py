@@ -86,6 +86,7 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
     budget_uj = entry.config.default_budget_uj
     if room is None and budget_uj is not None:
         room = budget_uj - entry.carried_uj - entry.local_uj - ledger.statement(entry.pid).balance
+        room += entry.gpu_owed_uj  # The budget covers this debt, but has not paid it yet.
     return None if room is None else max(0, room)
 
 
@@ -174,6 +175,8 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         return entry.kill_status
     if status.outcome not in {"finished", "bankrupt"}:
         return status
+    if entry.gpu is not None and status == entry.gpu.cut_off and not entry.limit_reached:
+        return status  # Its cards could not be read, so its bill is below the limit.
     if calls is not None and (held := calls.hold.status):
         entry.limit_reached = True
         return replace(held, unsupported=status.unsupported)

@@ -18,19 +18,25 @@ class VmStatus(msgspec.Struct, kw_only=True):
     is_emulated: bool
     image: str
     state: Literal["", "running", "suspended", "held"] = ""
-    """Empty until the guest runs. A `suspended` VM waits on disk for funds, and a `held` one for
-    its release."""
+    """Empty until the guest runs. A `suspended` VM waits on disk for funds or for its user, and a
+    `held` one for its release."""
     is_broke: bool = False
     """Whether the VM is on disk, or on its way there, because it has run out of funds."""
     checkpoint: Path | None = None
     """The checkpoint that is being written, or that the VM will resume from."""
     checkpoint_bytes: int = 0
+    starts_dormant: bool = False
+    """Whether the VM is already paused when its runner starts, and so is not restored yet."""
     is_preserved: bool = False
     """Whether the process ended so that the daemon's next boot can continue it."""
     gateway_key: str = ""
     """The model gateway key in a restored guest's environment."""
     gateway_port: int = 0
     """The model gateway port in a restored guest's environment."""
+
+    @property
+    def is_on_disk(self) -> bool:
+        return self.state in {"suspended", "held"}
 
 
 class Continuation(msgspec.Struct, frozen=True, kw_only=True):

@@ -79,10 +79,7 @@ class DirectScheduler:
                 self.slot.fund(credits)
                 self._collect_tax()
             case {"op": "withdraw", "credits": int(credits)} if self.entry.calls is not None:
-                taken = min(credits, self.slot.purse)
-                self.slot.purse -= taken
-                self.slot.sent += taken
-                self.entry.calls.energy.withdrawn(credits, taken)
+                self.entry.calls.energy.withdrawn(credits, self.withdraw(credits))
             case _:
                 raise InternalError(f"unsupported message for direct cell {cell}: {message!r}")
 
@@ -93,6 +90,13 @@ class DirectScheduler:
         """Does nothing, because a supervisor can kill a frozen command."""
 
     # Balance.
+
+    def withdraw(self, credits: int) -> int:
+        """Debits up to `credits` from the balance, and returns the amount."""
+        taken = min(credits, self.slot.purse)
+        self.slot.purse -= taken
+        self.slot.sent += taken
+        return taken
 
     @property
     def power_mw(self) -> int:
@@ -138,6 +142,8 @@ class DirectScheduler:
             left_uj = max(0, self.overrun_max_uj - slot.uncollected_uj)
             return slot.affordable_ns(power_mw, slot.purse + left_uj), 0
         if self.has_power_cap:
+            if self.entry.gpu is not None and self.entry.gpu.is_throttled:
+                return slot.cpu_ns, 0
             # Reserve one second of rent, so that the command survives until its next income.
             return slot.affordable_ns(power_mw, max(0, slot.purse - self._rent_per_second())), 0
         reserve = shutdown_reserve(self.entry, self.entry.funds_credits)
@@ -171,6 +177,11 @@ class DirectScheduler:
         if now_ns - self._epoch_ns >= EPOCH_NS:
             self._epoch_ns = now_ns
             self._engine.end_epoch()
+
+    @property
+    def epoch_end_ns(self) -> int:
+        """The time from which `charge` ends the accounting period."""
+        return self._epoch_ns + EPOCH_NS
 
     def record_erasure(self, erasure: Erasure) -> None:
         """Records the command's cumulative erasure. The next `charge` collects any tax on it."""

@@ -59,8 +59,9 @@ class HostLimits(Subsystem):
             return refused.shortage
         if self._retried is not None and self._retried.shortage:
             return self._retried.shortage  # Jobs start in order.
+        ports = len(entry.config.publish)  # They are bound at placement, with one more socket.
         return host_shortage(
-            descriptors=COMMAND_DESCRIPTORS * (1 + len(self._unlaunched)),
+            descriptors=COMMAND_DESCRIPTORS * (1 + len(self._unlaunched)) + ports + bool(ports),
             tasks=entry.capabilities.tasks + self._starting_tasks,
         )
 

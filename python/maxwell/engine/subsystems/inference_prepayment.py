@@ -56,7 +56,7 @@ class InferenceTerms:
                     f"process {process.name!r}: model {model.name!r} is a transformer, which Wasm "
                     "modules cannot use through maxwell_infer or maxwell_order",
                     code="MX1757",
-                    hint="use a Linux command; see `maxwell docs paid-replies`",
+                    hint="use a Linux command; see `maxwell docs guides/proofs`",
                 )
 
     def reply_rewards(self, entry: ProcessEntry) -> list[int]:

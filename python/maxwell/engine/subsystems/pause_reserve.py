@@ -3,7 +3,8 @@
 The reserve is part of the job's balance. A cell never spends it on CPU time, so the job pauses
 when only the reserve is left and resumes as soon as its balance exceeds the reserve again.
 
-A job whose model calls are held (see `CallHold`) is paused by reserving its whole balance.
+A job that its user has paused (`UserPauses`), or whose model calls are held (`CallHold`), is frozen
+by reserving its whole balance. So is one that cannot pay for its cards (`GpuBilling`).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 DEFAULT_PAUSE_S: Final = 600
 WHOLE_BALANCE: Final = 1 << 62
+"""Cells know this value, and still let the engine withdraw from the balance."""
 
 
 def default_reserve(funds_credits: int, memory_bytes: int) -> int:
@@ -67,11 +69,21 @@ class PauseReserves(Subsystem):
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         config = entry.config
         can_pause = "pause" in {config.on_broke, config.on_loop, config.on_spend_max}
-        if not can_pause or entry.capabilities.suspendable:
+        if not (can_pause or config.gpus or entry.awaits_resume) or entry.capabilities.suspendable:
             return {}
         self._entries[entry.pid] = entry
-        entry.pause_reserve_credits = self._sent_credits[entry.pid] = self._reserve(entry)
-        return {"pause_reserve": entry.pause_reserve_credits}
+        credits = self._sent_credits[entry.pid] = self._refresh(entry)
+        return {"pause_reserve": credits}
+
+    def update(self, entry: ProcessEntry) -> None:
+        """Sends a placed job's reserve if it has changed, and keeps it current from now on."""
+        if entry.capabilities.suspendable:
+            return
+        pid = entry.pid
+        self._entries[pid] = entry
+        if entry.is_scheduled and (credits := self._refresh(entry)) != self._sent_credits.get(pid):
+            self._sent_credits[pid] = credits
+            self._engine.send(entry, {"op": "pause_reserve", "pid": pid, "credits": credits})
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         self._settled = [pid for pid in slots if pid in self._entries]
@@ -81,21 +93,21 @@ class PauseReserves(Subsystem):
             return
         settled, self._settled = self._settled, []
         for pid in dict.fromkeys((*self._processes.awake, *settled)):
-            if (entry := self._entries.get(pid)) is None:
-                continue
-            if not entry.is_scheduled:
-                continue
-            credits = entry.pause_reserve_credits = self._reserve(entry)
-            if entry.held_credits and entry.kill_status is None:
-                credits = WHOLE_BALANCE
-            if credits != self._sent_credits[pid]:
-                self._sent_credits[pid] = credits
-                self._engine.send(entry, {"op": "pause_reserve", "pid": pid, "credits": credits})
+            if (entry := self._entries.get(pid)) is not None:
+                self.update(entry)
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         del slot, ending, t_ns
         self._entries.pop(entry.pid, None)
         self._sent_credits.pop(entry.pid, None)
+
+    def _refresh(self, entry: ProcessEntry) -> int:
+        """Updates a job's reserve, and returns the amount that its cell must not spend."""
+        entry.pause_reserve_credits = self._reserve(entry)
+        is_frozen = entry.awaits_resume or (entry.held_credits and entry.kill_status is None)
+        if entry.gpu is not None and entry.gpu.is_throttled and not entry.is_stopping:
+            return WHOLE_BALANCE
+        return WHOLE_BALANCE if is_frozen else entry.pause_reserve_credits
 
     def _reserve(self, entry: ProcessEntry) -> int:
         if entry.config.on_broke != "pause":

@@ -23,6 +23,7 @@ from maxwell.receipts.fields import (
     CREDITS,
     ENERGY,
     ERASURE,
+    GPU,
     INFERENCE,
     INFORMATION,
     METERS,
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.run_writer import Totals
+    from maxwell.records.gpu_bill import GpuBill
     from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
 
@@ -69,6 +71,7 @@ LEGACY_NODE_VALUES: Final = {
     "tenant_memory_max_bytes": TENANT_MEMORY_MAX_BYTES_DEFAULT,
     "tenant_disk_max_bytes": None,
     "tenant_hosts": (),
+    "tenant_ports_max": 0,
     "scheduler": "freezer",
 }
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
@@ -246,12 +249,13 @@ def receipt_values(
     else:
         provenance, error, whole = basis.provenance, basis.interval_ppm, PPM
     interval = -(-(slot.energy_uj + entry.host_uj) * error // whole) if whole else 0
+    interval += 0 if entry.gpu is None else entry.gpu.bill.interval_uj
     values: dict[int, dict[int, int | str]] = {
         METERS.key: usage_section(slot, entry.results),
         CREDITS.key: credits_section(slot, statement),
         ENERGY.key: {
-            1: slot.energy_uj + entry.host_uj,
-            2: slot.uncollected_uj + entry.inference_uncollected_uj,
+            1: slot.energy_uj + entry.host_uj + entry.gpu_uj - entry.gpu_owed_uj,
+            2: slot.uncollected_uj + entry.host_uncollected_uj,
             3: interval,
             4: provenance,
         },
@@ -276,7 +280,14 @@ def receipt_values(
     }
     if entry.replies is not None:
         values[REPLIES.key] = {f.key: getattr(entry.replies, f.name) for f in REPLIES.fields}
+    if entry.gpu is not None:
+        values[GPU.key] = gpu_section(entry.gpu.bill)
     return values
+
+
+def gpu_section(bill: GpuBill) -> dict[int, int | str]:
+    """Returns the GPU section of a receipt."""
+    return {field.key: getattr(bill, field.name.removeprefix("gpu_")) for field in GPU.fields}
 
 
 def usage_section(slot: Slot, results: int) -> dict[int, int | str]:
@@ -332,6 +343,11 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     for key, legacy_value in LEGACY_NODE_VALUES.items():
         if plain["node"][key] == legacy_value:
             del plain["node"][key]
+    if fleet.heat is not None:
+        if not fleet.heat.uses_sensor_limits:
+            del plain["heat"]["is_trip_omitted"]
+        if not fleet.heat.log_only:
+            del plain["heat"]["log_only"]
     for model in plain["models"]:
         if not model["source"]:
             del model["source"]

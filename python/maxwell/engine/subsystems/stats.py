@@ -16,9 +16,11 @@ if TYPE_CHECKING:
     from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
-    from maxwell.records.status_snapshot import HeatView
+    from maxwell.records.heat_view import HeatView
 
 
+GPU_WINDOW_NS: Final = 1_000_000_000
+"""GPU power is averaged over this long, because one epoch can have no reading or two."""
 IDLE_POLL_NS: Final = 5_000_000_000
 """Meter polling interval on an idle node. Some hardware counters wrap around in 40 s."""
 
@@ -38,6 +40,7 @@ class StatsSampler(Subsystem):
     Attributes:
         slice_price_ppm: the mean price of recent slices.
         power_mw: the mean power over the last epoch.
+        cpu_power_mw: the same without GPUs.
         metered_uj: the node's energy at the last settlement.
         has_published: whether a sample has been published.
         setup: the energy used during startup.
@@ -64,6 +67,9 @@ class StatsSampler(Subsystem):
         self._last_power = (0, 0)
         self.slice_price_ppm = reserve_ppm
         self.power_mw = 0
+        self.cpu_power_mw = 0
+        self._last_gpu_uj = self._gpu_mw = 0
+        self._gpu_window = (0, 0)
         self.metered_uj = 0
         self.has_published = False
         self.setup = NO_ENERGY
@@ -92,13 +98,13 @@ class StatsSampler(Subsystem):
         if self._processes.current or clock.is_virtual:
             return
         if clock.elapsed_ns - self._last_power[1] >= IDLE_POLL_NS:
-            self._update_power(self._energy.read().metered_uj)
+            self._update_power(self._energy.read().metered_uj + self._energy.gpu_uj)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Publishes a metrics snapshot and logs a `sample` event."""
         engine, clock = self._engine, self._engine.clock
         if not self._has_views:
-            self.metered_uj = self._energy.read().metered_uj
+            self.metered_uj = self._energy.read().metered_uj + self._energy.gpu_uj
             self._update_power(self.metered_uj)
             return
         split = self._energy.split(self._energy.read(), self._processes.processes_uj)
@@ -137,5 +143,11 @@ class StatsSampler(Subsystem):
         now_ns = self._engine.clock.elapsed_ns
         interval_ns = now_ns - before_ns
         if interval_ns > 0:
-            self.power_mw = (metered_uj - before_uj) * 1_000_000 // interval_ns
             self._last_power = (metered_uj, now_ns)
+            gpu_uj, self._last_gpu_uj = self._energy.gpu_uj - self._last_gpu_uj, self._energy.gpu_uj
+            self.cpu_power_mw = (metered_uj - before_uj - gpu_uj) * 1_000_000 // interval_ns
+            start_uj, start_ns = self._gpu_window
+            if now_ns - start_ns >= GPU_WINDOW_NS:
+                self._gpu_mw = (self._last_gpu_uj - start_uj) * 1_000_000 // (now_ns - start_ns)
+                self._gpu_window = (self._last_gpu_uj, now_ns)
+            self.power_mw = self.cpu_power_mw + self._gpu_mw

@@ -6,10 +6,9 @@ auction's minimum bid (reserve price). With no peers to compare against, only th
 temperature affects the price. Only processes with an explicit bid pay that price. Processes that
 bid automatically are throttled by the cells instead (`crates/kernel/src/scheduler/throttle.rs`).
 
-A sensor counts as failed (`blind`) after two seconds without a valid reading, or if its reading
-stays constant for a minute while power changes by 50%. The cap then falls to 30%, pricing assumes a
-temperature at least 80% of the way from `reference_c` to `trip_c`, and an event is logged. Recovery
-requires five seconds of valid readings.
+After a sensor failure (`blind`), the cap falls to 30%, pricing assumes a temperature at least 80%
+of the way from `reference_c` to `trip_c`, and an event is logged. Until a CPU sensor is found, and
+with `log_only`, the price and the cap keep their configured values.
 
 With `sensor = "simulated"`, the metered power drives a two-node resistor-capacitor thermal model,
 and the output is labelled as simulated.
@@ -17,21 +16,22 @@ and the output is labelled as simulated.
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.heat.counters import HeatCounters
-from maxwell.heat.host_sensors import sensor_reader, usable
+from maxwell.heat.host_sensors import usable
+from maxwell.heat.overheat_state_machine import DistressStateMachine
 from maxwell.heat.price import PriceLaw, target_ln_price
-from maxwell.heat.settings import HeatSettings
+from maxwell.heat.sensor_health import STUCK, SensorHealth
+from maxwell.heat.settings_scaling import sensor_settings
 from maxwell.heat.temperature_filter import ThermalEstimate
 from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.throttle import Guard
 from maxwell.market.thermal_reserve_price import ThermalReserve
-from maxwell.records.status_snapshot import HeatView
+from maxwell.records.heat_view import HeatView
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
@@ -45,11 +45,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
 
 EPOCHS_PER_READING: Final = 5
-SENSOR_TIMEOUT_MS: Final = 2_000
-STUCK_MS: Final = 60_000
-STUCK_POWER_RATIO: Final = 1.5
-"""A change in power by this factor within a minute must change a working sensor's reading."""
-SENSOR_RECOVERY_MS: Final = 5_000
 BLIND_CAP_PPM: Final = 300_000
 BLIND_FALL_PPM: Final = 20_000
 """Cap reduction per epoch after a sensor failure, equal to 20% per second."""
@@ -71,7 +66,7 @@ class HeatChange(NamedTuple):
     """Predicted temperature in thousandths of a degree; None without a sensor."""
     warning: str | None
     notable: bool
-    """Whether to log an event: the first reading, or a change in reserve, cap or sensor health."""
+    """Whether to log an event: a change in reserve, cap, alarm, sensor or sensor health."""
 
 
 class NodeHeat:
@@ -101,73 +96,104 @@ class NodeHeat:
     ) -> None:
         self.simulated = config.simulated
         """Whether the temperature is simulated."""
-        if not config.simulated:
-            read = read or sensor_reader(config.sensor)
+        self._log_only = config.log_only
+        self._base_ppm = base_ppm
         self._source = TemperatureSource(config, read, idle_mw=idle_mw, full_mw=full_mw)
-        self.sensor = self._source.name
-        """The hardware sensor's name, or None if there is none."""
         self._inlet_c = float(config.inlet_c)
-        self._settings = msgspec.structs.replace(
-            HeatSettings(),
-            trip_c=float(config.trip_c),
-            reference_c=float(config.reference_c),
-            resistance_k_per_w=RESISTANCE_K_PER_W,
+        self._settings = settings = msgspec.structs.replace(
+            sensor_settings(config), resistance_k_per_w=RESISTANCE_K_PER_W
         )
         self._max_w = max(1.0, (cap_mw or PPM) / 1_000)
-        self._estimate = ThermalEstimate(self._settings, HeatCounters())
-        self._law = PriceLaw(self._settings)
-        self._guard = Guard(self._settings.trip_c, self._max_w)
+        self._estimate = ThermalEstimate(settings, HeatCounters())
+        self._law = PriceLaw(settings)
+        self._guard = Guard(settings.trip_c, self._max_w, is_modelled=settings.is_modelled)
+        self._alarms = DistressStateMachine(settings)
+        self._health = SensorHealth()
         self._reserve = ThermalReserve(base_ppm)
         self._epoch = 0
-        self._good_ms: int | None = None
-        self._bad_ms = 0
-        self._raw = math.nan
-        self._raw_ms = 0
-        self._power_range_w = (math.inf, 0.0)
-        self.blind = False
-        self.cap_ppm = PPM
+        self._cap_ppm = PPM
         self._logged_cap_ppm = PPM
+        self._logged_status: tuple[str | None, str] = (None, "")
+        self._warning: str | None = None
 
     def view(self) -> HeatView:
-        """Returns the thermal metrics for the live table and Prometheus."""
+        """Returns the thermal metrics for status views and Prometheus."""
+        share_ppm = self._base_ppm * PPM // self._reserve.ppm
         return HeatView(
-            temperature_mc=None if self.blind else round(self._estimate.t_c * 1_000),
-            predicted_mc=None if self.blind else round(self._estimate.t_hat_c * 1_000),
+            temperature_mc=self._shown_mc(self._estimate.t_c),
+            predicted_mc=self._shown_mc(self._estimate.t_hat_c),
             reserve_ppm=self.reserve_ppm,
             cap_ppm=self.cap_ppm,
             simulated=self.simulated,
             sensor=self.sensor,
+            trip_mc=self._shown_mc(self._settings.trip_c),
+            alarm=self.alarm,
+            warning=self._warning,
+            log_only=self._log_only,
+            proposed_share_ppm=share_ppm if self._log_only else None,
+            proposed_cap_ppm=self._cap_ppm if self._log_only else None,
         )
+
+    def _shown_mc(self, t_c: float) -> int | None:
+        if self.blind or not (self._estimate.ready or self.simulated):
+            return None
+        return round((t_c + self._source.offset_k) * 1_000)
+
+    @property
+    def sensor(self) -> str | None:
+        """The hardware sensor's name, or None if there is none."""
+        return self._source.name
+
+    @property
+    def blind(self) -> bool:
+        """Whether the sensor has failed. A CPU may hold its own reading constant by throttling."""
+        failure = self._health.failure
+        return bool(failure) and not (failure == STUCK and self._source.has_cpu_driver)
+
+    @property
+    def alarm(self) -> str:
+        """The reason for which a cluster would evacuate this node, if its sensor is real."""
+        return "" if self.simulated or self.blind else self._alarms.distress_reason(self._estimate)
 
     @property
     def reserve_ppm(self) -> int:
         """The lowest bid that the auction currently accepts."""
-        return self._reserve.ppm
+        return self._base_ppm if self._log_only else self._reserve.ppm
+
+    @property
+    def cap_ppm(self) -> int:
+        """The fraction of the power cap that is currently issued as credits."""
+        return PPM if self._log_only else self._cap_ppm
 
     def epoch(self, now_ms: int, power_mw: int) -> HeatChange:
         """Reads the sensor and updates the minimum bid and power cap. Called every 100 ms."""
         power_w = max(0, power_mw) / 1_000
         t_c = self._source.read(now_ms, power_w)
+        if self._source.has_load_risen(now_ms):
+            self._estimate.expect_rise(now_ms)
         warning = self._check_sensor(now_ms, t_c, power_w)
         if self.blind:
-            self.cap_ppm = max(min(self.cap_ppm, BLIND_CAP_PPM), self.cap_ppm - BLIND_FALL_PPM)
+            self._cap_ppm = max(min(self._cap_ppm, BLIND_CAP_PPM), self._cap_ppm - BLIND_FALL_PPM)
         elif usable(t_c):
             # The guard starts from actual power, which may be far below the configured cap.
             cap_w = self._guard.step(now_ms, t_c, min(power_w, self._max_w))
-            self.cap_ppm = min(PPM, int(cap_w / self._max_w * PPM))
+            self._cap_ppm = min(PPM, int(cap_w / self._max_w * PPM))
         reserve = None
-        if self._epoch % EPOCHS_PER_READING == 0:
+        is_first_reading = not self._estimate.ready and usable(t_c)
+        if self._epoch % EPOCHS_PER_READING == 0 or is_first_reading:
             reserve = self._reserve.update(self._price(now_ms, t_c, power_w))
         self._epoch += 1
-        moved = abs(self.cap_ppm - self._logged_cap_ppm) >= CAP_STEP_PPM or (
-            self.cap_ppm == PPM and self._logged_cap_ppm != PPM
+        moved = abs(self._cap_ppm - self._logged_cap_ppm) >= CAP_STEP_PPM or (
+            self._cap_ppm == PPM and self._logged_cap_ppm != PPM
         )
-        first = self._epoch == 1 and self.sensor is not None
-        notable = first or moved or reserve is not None or warning is not None
+        status = (self.sensor, self.alarm)
+        notable = status != self._logged_status or moved or reserve is not None or bool(warning)
         if notable:
-            self._logged_cap_ppm = self.cap_ppm
-        shown = None if self.blind else round(self._estimate.t_hat_c * 1_000)
-        return HeatChange(reserve, self.cap_ppm, shown, warning, notable)
+            self._logged_cap_ppm, self._logged_status = self._cap_ppm, status
+        shown = self._shown_mc(self._estimate.t_hat_c)
+        return HeatChange(
+            None if self._log_only else reserve, self.cap_ppm, shown, warning, notable
+        )
 
     def _price(self, now_ms: int, t_c: float, power_w: float) -> float:
         """Updates the temperature-based price and returns its natural logarithm."""
@@ -191,34 +217,27 @@ class NodeHeat:
 
     def _check_sensor(self, now_ms: int, t_c: float, power_w: float) -> str | None:
         """Checks sensor health and returns a warning if it changed."""
-        if not usable(t_c):
-            self._good_ms = None
-            if not self.blind and now_ms - self._bad_ms >= SENSOR_TIMEOUT_MS:
-                return self._fail_sensor("has no valid reading")
-            return None
-        self._bad_ms = now_ms
-        low, high = self._power_range_w
-        self._power_range_w = (min(low, power_w), max(high, power_w))
-        if t_c != self._raw:
-            self._raw, self._raw_ms = t_c, now_ms
-            self._power_range_w = (power_w, power_w)
-        elif now_ms - self._raw_ms >= STUCK_MS:
-            low, high = self._power_range_w
-            if high > STUCK_POWER_RATIO * max(low, 0.5):
-                self._good_ms = None
-                return None if self.blind else self._fail_sensor("is stuck while the power changes")
-        if self._good_ms is None:
-            self._good_ms = now_ms
-        if self.blind and now_ms - self._good_ms >= SENSOR_RECOVERY_MS:
-            self.blind = False
-            # Let the guard restore the cap gradually.
-            self._guard.cap_w = self.cap_ppm * self._max_w / PPM
-            return "the temperature sensor is usable again"
-        return None
-
-    def _fail_sensor(self, why: str) -> str:
-        self.blind = True
-        return f"the temperature sensor {why}; using the fail-safe power cap and prices"
+        was_blind, previous = self.blind, self._warning
+        if not self._source.is_missing:
+            self._health.update(now_ms, t_c, power_w)
+        if self.blind:
+            verb = "would use" if self._log_only else "using"
+            self._warning = (
+                f"the temperature sensor {self._health.failure}; "
+                f"{verb} the fail-safe power cap and prices"
+            )
+        else:
+            self._warning = self._source.warning
+            if self._health.failure:
+                self._warning = (
+                    f"temperature sensor {self.sensor} may be stuck: its reading is constant "
+                    "while the power changes"
+                )
+            if was_blind:
+                # Let the guard restore the cap gradually.
+                self._guard.cap_w = self._cap_ppm * self._max_w / PPM
+                return "the temperature sensor is usable again"
+        return None if self._warning == previous else self._warning
 
 
 class ThermalSubsystem(Subsystem):
@@ -295,4 +314,19 @@ class ThermalSubsystem(Subsystem):
                 cap_ppm=change.cap_ppm,
                 simulated=heat.simulated,
                 sensor=heat.sensor,
+                **_optional_fields(heat.view()),
             )
+
+
+def _optional_fields(view: HeatView) -> dict[str, object]:
+    """Returns the event fields that ordinary deterministic runs omit, so that their logs match."""
+    fields: dict[str, object] = {}
+    if not view.simulated:
+        fields |= {"trip_mc": view.trip_mc, "alarm": view.alarm}
+    if view.log_only:
+        fields |= {
+            "log_only": True,
+            "proposed_share_ppm": view.proposed_share_ppm,
+            "proposed_cap_ppm": view.proposed_cap_ppm,
+        }
+    return fields

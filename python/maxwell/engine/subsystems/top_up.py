@@ -58,9 +58,9 @@ class TopUps:
                 shared.add(account)
             # A fleet run reserves funds for processes that start later; a daemon does not.
             is_due = not self._accepts_jobs or (
-                entry.config.start_after_ns <= now_ns and not entry.shortage
+                entry.config.start_after_ns <= now_ns and not entry.awaits_resources
             )
-            if account in recipients and not entry.placed and is_due:
+            if account in recipients and not entry.placed and is_due and not entry.awaits_resume:
                 pending[account] += entry.funds_credits
         refills: dict[int, int] = {}
         for account, group in recipients.items():

@@ -17,12 +17,21 @@ import msgspec
 from maxwell.errors import ConfigError, ModuleError
 from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import expose_repository
+from maxwell.executor.confine.gpu_access import expose_gpus
 from maxwell.executor.confine.guest_access import LAUNCHER, expose_guest_api
+from maxwell.executor.confine.init import AGENT
 from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
 from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
 from maxwell.executor.confine.probe import SandboxProbe
 from maxwell.executor.confine.seccomp import seccomp_filter
-from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, NETWORK_VARIABLE, SECCOMP_FD
+from maxwell.executor.confine.signal_proxy import (
+    FILES_VARIABLE,
+    LISTENER_VARIABLES,
+    NETWORK_VARIABLE,
+    SECCOMP_FD,
+)
+from maxwell.executor.guest_environment import AGENT_PROGRAM
+from maxwell.executor.job_listeners import NO_LISTENERS, ListenerSpec
 from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
 from maxwell.util.cache_dir import cache_dir
@@ -71,6 +80,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         dirs: Sequence[DirConfig] = (),
         network: NetworkPolicy | None = None,
         sockets: Mapping[str, str] | None = None,
+        listeners: ListenerSpec = NO_LISTENERS,
+        gpu_minors: Sequence[int] = (),
     ) -> tuple[tuple[str, ...], dict[str, str]]:
         """Returns the arguments and environment that run a command in the sandbox.
 
@@ -82,6 +93,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             dirs: additional directories to mount.
             network: the allowed hosts, if any.
             sockets: the host paths of the guest API's sockets, by environment variable.
+            listeners: the exec socket and the published ports.
+            gpu_minors: the minor numbers of the NVIDIA cards to expose.
 
         Raises:
             ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
@@ -126,6 +139,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
             if gateway_address is not None:
                 mounts.mount(gateway_address.socket, _SOCKET)
+            _support_exec(mounts, listeners)
+            expose_gpus(mounts, gpu_minors)
             mask_env_files(mounts, self.env_files, gateway)
             probe.check()
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
@@ -145,7 +160,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         )  # fmt: skip
         if mounts.files:
             variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
-        return command, variables
+        named = zip(LISTENER_VARIABLES, listeners, strict=True)
+        return command, variables | {name: value for name, value in named if value}
 
     def blank_keys(
         self, environ: Mapping[str, str], network: NetworkPolicy | None
@@ -158,7 +174,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
-        names = {*VARIABLES, *self.env} - {FILES_VARIABLE, NETWORK_VARIABLE}
+        names = {*VARIABLES, *self.env} - {FILES_VARIABLE, NETWORK_VARIABLE, *LISTENER_VARIABLES}
         found = {name: value for name, value in environ.items() if name in names}
         found |= gateway
         directories = found.get("PATH", os.defpath).split(":")
@@ -169,6 +185,14 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             if str(program.parent) not in directories:
                 directories.insert(0, str(program.parent))
         return found | {"PATH": ":".join(directories)}
+
+
+def _support_exec(mounts: MountPlan, listeners: ListenerSpec) -> None:
+    """Mounts the exec server, and hides the exec sockets of all jobs."""
+    if listeners.exec_socket:
+        mounts.conceal(Path(listeners.exec_socket).parent)
+        if os.path.isfile(AGENT_PROGRAM):
+            mounts.mount(Path(AGENT_PROGRAM), Path(AGENT))
 
 
 def _protect_cache(mounts: MountPlan) -> None:

@@ -1,4 +1,4 @@
-"""The sandbox's init process: starts the command and proxies to the model gateway.
+"""The sandbox's init process: starts the command and exec servers, and proxies to the gateway.
 
     python init.py PORT SOCKET PROXY_PORTS COMMAND...
 
@@ -6,7 +6,8 @@ Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET; port 0 disables 
 the comma-separated PROXY_PORTS are passed to `signal_proxy`, which serves the allowed hosts.
 
 Descriptor 3 is a socket to `signal_proxy`. The proxy first sends the set of signals that the
-command must ignore, then each signal to deliver. This process sends back stop and exit events.
+command must ignore, then each signal to deliver, and requests that come with a socket
+(`EXEC_REQUEST` and `SOCKET_REQUEST`). This process sends back stop and exit events.
 Descriptors 4 to 6 are the command's standard streams, which no other process keeps open.
 
 This process holds no secrets or privileges, since the command runs as the same user and can control
@@ -22,6 +23,7 @@ import errno
 import os
 import select
 import sys
+import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,6 +38,13 @@ STREAMS = (4, 5, 6)
 CONNECTIONS_MAX = 256
 """Further connections wait in the listen backlog."""
 READ_BYTES = 1 << 16
+AGENT = "/run/maxwell/maxwell-vm-agent"
+EXEC_REQUEST = 2
+"""Starts an exec server on the attached connection. Requests 0 and 1 are signals."""
+SOCKET_REQUEST = 3
+"""Asks for a new TCP socket of the given family, to be sent over the attached connection."""
+STOP_STEP_S = 0.02
+KILL_COMMANDS_STEP, KILL_SERVERS_STEP, LAST_STEP = 10, 50, 250
 
 
 class Flow:
@@ -59,9 +68,67 @@ class Flow:
         except BlockingIOError:
             pass
 
+    def finish(self) -> None:
+        """Forwards the last data of a source that has gone, such as an error reply.
+
+        This must not wait: the target may be blocked in a write that only a reset can end.
+        """
+        try:
+            while data := self.data or self.source.recv(READ_BYTES):
+                self.data = data[self.target.send(data) :]
+        except OSError:
+            pass
+        self.at_eof = True
+
     def poll_target(self) -> tuple[socket.socket, int]:
         """Returns the socket and poll event needed to make progress."""
         return (self.target, select.POLLOUT) if self.data else (self.source, select.POLLIN)
+
+
+class Relay:
+    """Copies data between pairs of connections."""
+
+    def __init__(self) -> None:
+        self._flows: list[tuple[Flow, Flow]] = []
+
+    @property
+    def count(self) -> int:
+        return len(self._flows)
+
+    @property
+    def has_replies(self) -> bool:
+        """Whether any server may have more data for its client."""
+        return not all(reply.at_eof for _, reply in self._flows)
+
+    def add(self, client: socket.socket, server: socket.socket) -> None:
+        client.setblocking(False)
+        server.setblocking(False)
+        self._flows.append((Flow(client, server), Flow(server, client)))
+
+    def poll_events(self) -> dict[int, int]:
+        """Returns the poll event mask for each descriptor."""
+        events: dict[int, int] = {}
+        for pair in self._flows:
+            for flow in pair:
+                if not flow.at_eof:
+                    endpoint, event = flow.poll_target()
+                    events[endpoint.fileno()] = events.get(endpoint.fileno(), 0) | event
+        return events
+
+    def serve(self, ready: set[int]) -> None:
+        """Forwards data on ready descriptors."""
+        for pair in list(self._flows):
+            for flow, reverse in (pair, pair[::-1]):
+                if not flow.at_eof and flow.poll_target()[0].fileno() in ready:
+                    try:
+                        flow.forward()
+                    except OSError:
+                        reverse.finish()
+                        flow.at_eof = True
+            if pair[0].at_eof and pair[1].at_eof:
+                self._flows.remove(pair)
+                pair[0].source.close()
+                pair[0].target.close()
 
 
 class GatewayProxy:
@@ -71,36 +138,20 @@ class GatewayProxy:
         self._path = path
         self._listener = listen(port)
         self._listener.setblocking(False)
-        self._flows: list[tuple[Flow, Flow]] = []
+        self._relay = Relay()
 
     def poll_events(self) -> dict[int, int]:
         """Returns the poll event mask for each descriptor."""
-        events: dict[int, int] = {}
-        if len(self._flows) < CONNECTIONS_MAX:
+        events = self._relay.poll_events()
+        if self._relay.count < CONNECTIONS_MAX:
             events[self._listener.fileno()] = select.POLLIN
-        for pair in self._flows:
-            for flow in pair:
-                if not flow.at_eof:
-                    endpoint, event = flow.poll_target()
-                    events[endpoint.fileno()] = events.get(endpoint.fileno(), 0) | event
         return events
 
     def serve(self, ready: set[int]) -> None:
         """Accepts connections and forwards data on ready descriptors."""
         if self._listener.fileno() in ready:
             self._accept()
-        for pair in list(self._flows):
-            try:
-                for flow in pair:
-                    if not flow.at_eof and flow.poll_target()[0].fileno() in ready:
-                        flow.forward()
-                if not all(flow.at_eof for flow in pair):
-                    continue
-            except OSError:
-                pass  # One end disconnected; close both.
-            self._flows.remove(pair)
-            pair[0].source.close()
-            pair[0].target.close()
+        self._relay.serve(ready)
 
     def _accept(self) -> None:
         try:
@@ -114,9 +165,44 @@ class GatewayProxy:
             client.close()
             upstream.close()
             return
-        client.setblocking(False)
-        upstream.setblocking(False)
-        self._flows.append((Flow(client, upstream), Flow(upstream, client)))
+        self._relay.add(client, upstream)
+
+
+class ExecServers:
+    """Runs `maxwell-vm-agent exec` for each exec connection."""
+
+    def __init__(self) -> None:
+        self.pids: set[int] = set()
+
+    def spawn(self, connection: socket.socket) -> None:
+        """Starts a server in a new session, with the connection as its standard input."""
+        if pid := os.fork():
+            self.pids.add(pid)
+            return
+        try:
+            os.setsid()
+            os.dup2(connection.fileno(), 0)
+            os.dup2(1, 2)  # Descriptor 1 is /dev/null.
+            reset_signals(b"")
+            os.execve(AGENT, ["maxwell-vm-agent", "exec"], original_environment())  # noqa: S606
+        finally:
+            os._exit(127)
+
+    def stop(self) -> None:
+        """Ends the servers and their commands, so that they do not count as the job's orphans.
+
+        A command that has just ended the job gets a moment to exit, and its server to report that.
+        """
+        remaining = set(self.pids)
+        for step in range(LAST_STEP):
+            if not (remaining := remaining and live_trees(remaining)):
+                return
+            if step == KILL_COMMANDS_STEP:  # A server then reports that the job is ending.
+                signal_each(remaining & self.pids, signal.SIGTERM)
+            if step >= KILL_COMMANDS_STEP:
+                spared = self.pids if step < KILL_SERVERS_STEP else ()
+                signal_each(remaining.difference(spared), signal.SIGKILL)
+            time.sleep(STOP_STEP_S)
 
 
 class Command:
@@ -126,6 +212,7 @@ class Command:
         self._control = control
         self._ignored = control.recv(signal.NSIG)
         self._stop_requested = False
+        self._exec_servers = ExecServers()
         self.has_exited = False
         error_reader, error_writer = os.pipe()
         self._pid = os.fork()
@@ -143,13 +230,7 @@ class Command:
             os.setpgid(0, 0)
             for descriptor, stream in enumerate(STREAMS):
                 os.dup2(stream, descriptor)
-            for number in range(1, signal.NSIG):
-                is_ignored = number in self._ignored
-                try:
-                    signal.signal(number, signal.SIG_IGN if is_ignored else signal.SIG_DFL)
-                except (OSError, ValueError):
-                    pass  # Some signals cannot be changed.
-            signal.pthread_sigmask(signal.SIG_SETMASK, [])
+            reset_signals(self._ignored)
             environ = original_environment()
             try:
                 os.execve(argv[0], argv, environ)  # noqa: S606 - runs the user's command
@@ -163,15 +244,34 @@ class Command:
         finally:
             os._exit(127)
 
-    def forward_signal(self) -> None:
-        """Forwards a signal to the command, or exits if the control socket closed early."""
-        request = self._control.recv(2)
+    def handle_request(self) -> None:
+        """Serves the signal proxy's next request, or exits if the control socket closed early."""
+        try:
+            request, rights, _, _ = self._control.recvmsg(
+                2, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC
+            )
+        except ConnectionResetError:
+            request, rights = b"", []
         if not request and not self.has_exited:
             os._exit(1)
         if not request:
             self._control.close()
             return
-        to_group, number = request
+        kind, number = request
+        if kind < EXEC_REQUEST:
+            self._forward_signal(number, to_group=bool(kind))
+        elif rights:
+            connection = socket.socket(fileno=int.from_bytes(rights[0][2], sys.byteorder))
+            try:
+                if kind == SOCKET_REQUEST:
+                    send_sockets(connection, [socket.socket(number, socket.SOCK_STREAM)])
+                elif not self.has_exited:
+                    self._exec_servers.spawn(connection)
+            except OSError:
+                pass  # The peer sees the connection close.
+            connection.close()
+
+    def _forward_signal(self, number: int, *, to_group: bool) -> None:
         if number in {signal.SIGTSTP, signal.SIGCONT}:
             self._stop_requested = number == signal.SIGTSTP
         try:
@@ -189,6 +289,8 @@ class Command:
             if pid == 0:
                 return
             if pid != self._pid:
+                if not os.WIFSTOPPED(status):
+                    self._exec_servers.pids.discard(pid)
                 continue
             if os.WIFSTOPPED(status):
                 # An unrequested SIGSTOP is throttling, not job control.
@@ -196,6 +298,7 @@ class Command:
                     self._report(b"s")
                 continue
             self.has_exited = True
+            self._exec_servers.stop()
             if os.WIFSIGNALED(status):
                 self._report(b"k", os.WTERMSIG(status))
             else:
@@ -216,13 +319,57 @@ def listen(port: int) -> socket.socket:
     return listener
 
 
-def send_listeners(control: socket.socket, ports: str) -> None:
-    """Passes a listening socket for each comma-separated port to the signal proxy."""
-    listeners = [listen(int(port)) for port in ports.split(",")]
-    descriptors = b"".join(one.fileno().to_bytes(4, sys.byteorder) for one in listeners)
-    control.sendmsg([b"l"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptors)])
-    for listener in listeners:
-        listener.close()
+def send_sockets(connection: socket.socket, sockets: list[socket.socket]) -> None:
+    """Passes sockets to the signal proxy, and closes them here."""
+    descriptors = b"".join(one.fileno().to_bytes(4, sys.byteorder) for one in sockets)
+    try:
+        connection.sendmsg([b"l"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptors)])
+    finally:
+        for one in sockets:
+            one.close()
+
+
+def wait_for_events(event_masks: dict[int, int], timeout_ms: int | None = None) -> set[int]:
+    """Returns the descriptors that are ready."""
+    poller = select.poll()
+    for descriptor, events in event_masks.items():
+        poller.register(descriptor, events)
+    return {descriptor for descriptor, _ in poller.poll(timeout_ms)}
+
+
+def reset_signals(ignored: bytes) -> None:
+    """Unblocks all signals, and restores the default action of those that are not `ignored`."""
+    for number in range(1, signal.NSIG):
+        try:
+            signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
+        except (OSError, ValueError):
+            pass  # Some signals cannot be changed.
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+
+
+def signal_each(pids: set[int], number: int) -> None:
+    for pid in sorted(pids):
+        try:
+            os.kill(pid, number)
+        except OSError:
+            pass  # It has exited.
+
+
+def live_trees(roots: set[int]) -> set[int]:
+    """Returns the processes among `roots` and their descendants that have not exited."""
+    parents: dict[int, int] = {}
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            with open(f"/proc/{name}/stat", "rb") as file:
+                state, parent = file.read().rpartition(b")")[2].split()[:2]
+        except (OSError, ValueError):
+            continue
+        if state != b"Z":
+            parents[int(name)] = int(parent)
+    found = roots & parents.keys()
+    while children := {pid for pid, parent in parents.items() if parent in found} - found:
+        found |= children
+    return found
 
 
 def original_environment() -> dict[bytes, bytes]:
@@ -245,19 +392,16 @@ def main() -> None:
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     proxy = GatewayProxy(int(port), path) if int(port) else None
     if proxy_ports:
-        send_listeners(control, proxy_ports)
+        send_sockets(control, [listen(int(number)) for number in proxy_ports.split(",")])
     command = Command(argv, control)
     while True:
         command.reap()
         event_masks = {wakeup_reader: select.POLLIN} | (proxy.poll_events() if proxy else {})
         if control.fileno() >= 0:
             event_masks[control.fileno()] = select.POLLIN
-        poller = select.poll()
-        for descriptor, events in event_masks.items():
-            poller.register(descriptor, events)
-        ready = {descriptor for descriptor, _ in poller.poll()}
+        ready = wait_for_events(event_masks)
         if control.fileno() in ready:
-            command.forward_signal()
+            command.handle_request()
         if wakeup_reader in ready:
             os.read(wakeup_reader, 4_096)
         if proxy:

@@ -147,9 +147,23 @@ class MountPlan:
         if real != self.cwd and self.is_writable(real):
             self.expose(real)
 
+    def conceal(self, path: Path) -> None:
+        """Hides a private directory if it is inside a mounted one."""
+        if self.is_visible(real := Path(os.path.realpath(path))):
+            self._pin(real)
+            self._hide(real)
+
     def mount(self, source: Path, target: Path) -> None:
         """Mounts a file or directory read-only at a different path."""
         self._rules[target] = ("--ro-bind", str(source), str(target))
+
+    def mount_device(self, path: Path) -> None:
+        """Lets the command open one of the host's devices, if it exists."""
+        self._rules[path] = ("--dev-bind-try", str(path), str(path))
+
+    def keep_writable(self, path: Path) -> None:
+        """Leaves one of the sandbox's own file systems writable."""
+        self._read_only.remove(path)
 
     def mount_executable(self, source: Path, target: Path) -> None:
         """Mounts a script read-only, or an executable copy if it lacks execute permission."""
@@ -367,7 +381,8 @@ def _sockets() -> Iterable[Path]:
     with suppress(OSError):
         for line in _SOCKETS.read_bytes().splitlines()[1:]:
             parts = line.split(None, 7)
-            if len(parts) == 8 and not parts[7].startswith(b"@"):
+            # Exec sockets, one for each sandboxed job, are bound through /proc; see `conceal`.
+            if len(parts) == 8 and not parts[7].startswith((b"@", b"/proc/self/fd/")):
                 path = Path(os.path.realpath(os.fsdecode(parts[7])))
                 if path.is_socket():
                     found.add(path)

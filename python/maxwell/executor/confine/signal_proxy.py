@@ -3,6 +3,7 @@
 The command has its own session, so it cannot signal the user's other processes or inject terminal
 input. The proxy receives terminal signals on behalf of the command, and stops when the command
 stops. The supervisor starts the proxy in place of the command, with the command's signals blocked.
+It also accepts the connections to the job's listeners; see `maxwell.executor.job_listeners`.
 """
 
 from __future__ import annotations
@@ -13,16 +14,21 @@ import fcntl
 import marshal
 import os
 import resource
+import select
 import signal
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
+from maxwell.executor.confine.init import EXEC_REQUEST, wait_for_events
 from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.executor.job_listeners import EXEC_SERVICE, ListenerSpec, open_listeners
 from maxwell.util.syscalls import close_all_except, memfd_create
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
+
+    from maxwell.executor.confine.port_forwarder import PortForwarder
 
 _FORWARDED_SIGNALS: Final = frozenset(
     {
@@ -46,6 +52,8 @@ FILES_VARIABLE: Final = "maxwell:files"
 """Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
 NETWORK_VARIABLE: Final = "maxwell:network"
 """Carries the HTTP proxy's settings. It is removed before `execve`."""
+LISTENER_VARIABLES: Final = ("maxwell:exec", "maxwell:ports")
+"""Carry the fields of the `ListenerSpec`. They are removed before `execve`."""
 _ANCILLARY_BYTES: Final = 2_048
 """Enough for the 253 descriptors that one message can pass."""
 
@@ -84,36 +92,39 @@ def _run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd:
         from maxwell.executor.confine.http_proxy import HttpProxy
 
         http_proxy = HttpProxy.from_json(settings)
+    services = open_listeners(ListenerSpec(*(environ.pop(name, "") for name in LISTENER_VARIABLES)))
     control, sandbox_control = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     stderr_reader, stderr_fd = os.pipe()
     sandbox_pid = os.fork()
     if sandbox_pid == 0:
         _exec_bubblewrap(argv, environ, (sandbox_control.fileno(), 0, 1, 2), stderr_fd, handled)
-    close_all_except({0, 1, 2, control.fileno(), stderr_reader, error_fd})
+    close_all_except({0, 1, 2, control.fileno(), stderr_reader, error_fd, *services})
     sandbox_control.detach()
     control.send(bytes([0, *ignored]))
     listeners = _receive_listeners(control) if http_proxy else []
     control.setblocking(False)
-    fcntl.fcntl(control.fileno(), fcntl.F_SETOWN, os.getpid())
-    flags = fcntl.fcntl(control.fileno(), fcntl.F_GETFL)
-    fcntl.fcntl(control.fileno(), fcntl.F_SETFL, flags | os.O_ASYNC)
+    _enable_sigio(control)
+    inbound = _InboundConnections(services, control)
     has_started = False
     while True:
-        if _handle_events(control, error_fd) and not has_started:
+        if _handle_events(control, error_fd, inbound) and not has_started:
             has_started = True
             # Unblock the supervisor, and let readers see EOF when the command closes its output.
-            close_all_except({control.fileno(), *listeners})
-            if http_proxy:
+            close_all_except({control.fileno(), *listeners, *services})
+            if http_proxy or services:
                 for _ in range(3):  # Keep connections off the standard descriptors.
                     os.open(os.devnull, os.O_RDWR)
                 # Writing to a closed connection must not terminate the command.
                 signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+            if http_proxy:
                 http_proxy.start(listeners)
+            inbound.start()
             continue
+        inbound.accept_execs()
         info = signal.sigwaitinfo(handled)
         if info.si_signo == signal.SIGCHLD:
             if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
-                while _handle_events(control, error_fd):
+                while _handle_events(control, error_fd, inbound):
                     has_started = True
                 if has_started:
                     # Init was killed before it reported a status.
@@ -124,6 +135,52 @@ def _run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd:
             # Signals from the kernel target the whole foreground process group.
             with suppress(OSError):
                 control.send(bytes([info.si_code > 0, info.si_signo]))
+
+
+class _InboundConnections:
+    """Serves the job's listeners, given as a service for each descriptor."""
+
+    def __init__(self, services: Mapping[int, int], control: socket.socket) -> None:
+        self._services = services
+        self._control = control
+        self._exec_listener: socket.socket | None = None
+        self._forwarder: PortForwarder | None = None
+
+    def start(self) -> None:
+        """Begins to accept connections. Call this once the command has started."""
+        ports = {fd: service for fd, service in self._services.items() if service != EXEC_SERVICE}
+        for descriptor in self._services.keys() - ports.keys():
+            self._exec_listener = socket.socket(fileno=descriptor)
+            _enable_sigio(self._exec_listener)
+        if ports:
+            from maxwell.executor.confine.port_forwarder import PortForwarder
+
+            self._forwarder = PortForwarder(ports, self._ask_init)
+
+    def accept_execs(self) -> None:
+        """Passes the waiting exec connections to init. A Unix stream cannot be reconnected."""
+        with suppress(OSError):
+            while self._exec_listener is not None:
+                connection = int(self._exec_listener._accept()[0])  # type: ignore
+                with suppress(OSError):
+                    self._ask_init(bytes([EXEC_REQUEST, 0]), connection)
+                os.close(connection)
+
+    def drain(self) -> None:
+        if self._forwarder is not None:
+            self._forwarder.drain()
+
+    def _ask_init(self, request: bytes, descriptor: int) -> None:
+        # The socket is writable only while it is mostly empty, which leaves room for signals.
+        wait_for_events({self._control.fileno(): select.POLLOUT})
+        rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptor.to_bytes(4, sys.byteorder))
+        self._control.sendmsg([request], [rights])
+
+
+def _enable_sigio(source: socket.socket) -> None:
+    fcntl.fcntl(source.fileno(), fcntl.F_SETOWN, os.getpid())
+    flags = fcntl.fcntl(source.fileno(), fcntl.F_GETFL)
+    fcntl.fcntl(source.fileno(), fcntl.F_SETFL, flags | os.O_ASYNC)
 
 
 def _receive_listeners(control: socket.socket) -> list[int]:
@@ -174,22 +231,31 @@ def memory_file(content: bytes) -> int:
     return descriptor
 
 
-def _handle_events(control: socket.socket, error_fd: int) -> bool:
+def _handle_events(control: socket.socket, error_fd: int, inbound: _InboundConnections) -> bool:
     """Stops or exits when the command does; returns True as soon as the command has started."""
     with suppress(OSError):
-        while len(message := control.recv(2)) == 2:
+        while len(message := _receive_event(control)) == 2:
             kind, number = message[:1], message[1]
             if kind == b"b":
                 return True  # The caller must finish starting before a stop is mirrored.
             if kind == b"s":
                 os.kill(os.getpid(), signal.SIGSTOP)
             elif kind == b"e":
+                inbound.drain()
                 os._exit(number)
             elif kind == b"k":
+                inbound.drain()
                 exit_with_signal(number)
             elif kind == b"f":
                 _fail(number, error_fd)
     return False
+
+
+def _receive_event(control: socket.socket) -> bytes:
+    try:
+        return control.recv(2)
+    except ConnectionResetError:  # Init exited with a request unread. Its last events follow.
+        return control.recv(2)
 
 
 def _fail(number: int, error_fd: int) -> NoReturn:

@@ -1,1 +1,1 @@
-"""Meters the CPU time of model servers on this machine, such as llama.cpp and Ollama."""
+"""Meters the CPU and GPU use of model servers on this machine, such as llama.cpp and Ollama."""

@@ -1,4 +1,4 @@
-"""Bills a call to a local model server for its share of the server's CPU time.
+"""Bills a call to a local model server for its share of the server's CPU time and GPU energy.
 
 The cost is unknown in advance, so the reservation starts small and is extended while the call runs.
 If an extension is denied, the gateway cancels the call, which makes the server stop.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
@@ -15,11 +16,12 @@ from msgspec.structs import replace
 from maxwell.errors import ConfigError
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import is_disconnected
-from maxwell.gateway.model_servers.cpu_share import CpuShare
+from maxwell.gateway.model_servers.call_share import CallShare
 from maxwell.gateway.model_servers.processes import find_server
+from maxwell.gateway.model_servers.server_gpus import ServerGpus, server_gpus
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.records.energy_cost_pair import Amount
-from maxwell.records.model_bill import is_local_server
+from maxwell.records.model_bill import is_local_server, labelled_source
 from maxwell.util.loopback_address import parse_loopback_address
 
 if TYPE_CHECKING:
@@ -133,7 +135,7 @@ class MeteredCall(Call):
             record = replace(
                 record,
                 used=Amount(self._energy_uj(cpu_ns), record.used.cost_microusd),
-                energy_source=self._record.energy_source,
+                energy_source=self._energy_source(),
                 # Only a price depends on the token counts that the server reports.
                 counted=record.counted or not record.used.cost_microusd,
                 failed=is_interrupted and not is_cut_off,
@@ -144,6 +146,9 @@ class MeteredCall(Call):
     def _stop_watching(self) -> None:
         if self._watcher is not None:
             self._watcher.cancel()
+
+    def _energy_source(self) -> str:
+        return self._record.energy_source
 
     def _energy_uj(self, cpu_ns: int) -> int:
         """Converts CPU time to energy, rounding down."""
@@ -161,16 +166,38 @@ class ModelServerCall(MeteredCall):
     """A call to a server that the user named with `--model-server`.
 
     A call with a tariff or a published price is billed as usual. It still takes its share of the
-    CPU time, so that concurrent metered calls do not pay for its work.
+    usage, so that concurrent metered calls do not pay for its work.
     """
 
+    _gpus: ServerGpus | None = None
+    _share: CallShare | None = None
+
     async def _forward(self) -> web.StreamResponse:
-        try:
-            self._meter = CpuShare(find_server(parse_loopback_address(self._upstream.address)))
-        except (ConfigError, OSError) as error:
-            if self._is_metered:
-                self._settle_unbilled()
-                raise self._metering_failure(error) from error
-        if self._meter is None or not self._is_metered:
-            return await super()._forward()
-        return await self._run_metered(super()._forward)
+        self._is_sent = False
+        async with AsyncExitStack() as stack:
+            try:
+                server = find_server(parse_loopback_address(self._upstream.address))
+                self._gpus = await stack.enter_async_context(server_gpus(server))
+                if self._gpus is not None:
+                    self._gpus.check()
+                self._meter = self._share = CallShare(server, self._gpus)
+            except (ConfigError, OSError) as error:
+                if self._is_metered:
+                    self._settle_unbilled()
+                    raise self._metering_failure(error) from error
+            if self._meter is None or not self._is_metered:
+                return await super()._forward()
+            return await self._run_metered(super()._forward)
+
+    async def _on_response_complete(self) -> None:
+        if self._gpus is None or self._share is None or self._is_settled or not self._is_metered:
+            return
+        self._stop_watching()  # A complete response is not cut off.
+        await self._gpus.wait_for_final_reading()
+
+    def _energy_source(self) -> str:
+        labels = [] if self._share is None else self._share.gpu_labels()
+        return labelled_source(super()._energy_source(), labels)
+
+    def _energy_uj(self, cpu_ns: int) -> int:
+        return super()._energy_uj(cpu_ns) + (0 if self._share is None else self._share.gpu_uj)

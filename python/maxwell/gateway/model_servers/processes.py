@@ -68,13 +68,24 @@ class ServerProcesses(NamedTuple):
         """
         roots = [root for root in self.roots if root.is_alive]
         total_ns = sum(ProcessCpuClock(r.pid).read() for r in roots if not r.includes_children)
-        children = _children if _HAS_CHILDREN_FILES else _scan_children()
-        queue = [root.pid for root in roots if root.includes_children]
-        for pid in queue:
-            if (stat := _read_stat(pid)) is not None:
-                total_ns += ProcessCpuClock(pid).read() + stat.reaped_ns
-                queue += children(pid).difference(queue)
+        for pid, stat in _walk([root.pid for root in roots if root.includes_children]):
+            total_ns += ProcessCpuClock(pid).read() + stat.reaped_ns
         return total_ns
+
+    def pids(self) -> set[int]:
+        """Returns the IDs of the processes that are metered."""
+        roots = [root for root in self.roots if root.is_alive]
+        tree = _walk([root.pid for root in roots if root.includes_children])
+        return {root.pid for root in roots} | {pid for pid, _ in tree}
+
+
+def _walk(queue: list[int]) -> Iterator[tuple[int, _Stat]]:
+    """Yields processes and their descendants, parents first."""
+    children = _children if _HAS_CHILDREN_FILES else _scan_children()
+    for pid in queue:
+        if (stat := _read_stat(pid)) is not None:
+            yield pid, stat
+            queue += children(pid).difference(queue)
 
 
 _cache: Final[dict[frozenset[_Listener], ServerProcesses]] = {}

@@ -39,7 +39,9 @@ class HostState:
         self.nodes = nodes
         self.estimate = ThermalEstimate(settings, counters)
         self.law = PriceLaw(settings)
-        self.guard = Guard(settings.trip_c, settings.dynamic_w_max)
+        self.guard = Guard(
+            settings.trip_c, settings.dynamic_w_max, is_modelled=settings.is_modelled
+        )
         self.admission = AdmissionControl(settings)
         self.machine = DistressStateMachine(settings)
         self.hosted: dict[int, Hosted] = {}

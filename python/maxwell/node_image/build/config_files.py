@@ -18,7 +18,7 @@ ConfigFiles: TypeAlias = dict[str, bytes]
 
 
 def read_config_files(path: Path) -> ConfigFiles:
-    """Returns a configuration file and the files that it names.
+    """Returns a configuration file, the files that it names and the network files next to it.
 
     Raises:
         ConfigError: MX2220 if any of the files is invalid or unreadable.
@@ -28,7 +28,7 @@ def read_config_files(path: Path) -> ConfigFiles:
     sources[CONFIG_FILE] = (path, "--config")
     with tempfile.TemporaryDirectory() as directory:
         copy_files(config, Path(directory))  # The node runs the same checks at boot.
-    files: ConfigFiles = {}
+    files: ConfigFiles = {name: text.encode() for name, text in config.host.network_files.items()}
     for name, (source, where) in sources.items():
         try:
             files[name] = source.read_bytes()

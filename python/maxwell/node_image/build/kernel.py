@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import shutil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.node_image.build.cache import cached_stage
+from maxwell.node_image.build.firmware import (
+    NETWORK_DRIVERS,
+    missing_firmware,
+    missing_microcode,
+    requested_firmware,
+)
 from maxwell.vm.images.chroot import run_in_tree
 
 if TYPE_CHECKING:
@@ -22,6 +29,7 @@ REQUIRED_OPTIONS: Final = (
     "HWMON",
     "SENSORS_CORETEMP",
     "SENSORS_K10TEMP",
+    "WATCHDOG_CORE",
     "KVM_INTEL",
     "KVM_AMD",
     "EFI_STUB",
@@ -41,12 +49,16 @@ auto_add_modules base ata block mmc scsi usb_storage
 manual_add_modules erofs
 """
 """Adds all storage drivers. `MODULES=most` would also add network drivers and file systems."""
+_BANNER: Final = """#!/bin/sh
+[ "$1" = prereqs ] || echo "<3>Maxwell is starting" >/dev/kmsg
+"""
+"""Gives an early sign of life on every console. `quiet` hides lower priorities."""
 _MICROCODE: Final = {
-    "AMD64UCODE_INITRAMFS": "early",
-    "IUCODE_TOOL_INITRAMFS": "early",
-    "IUCODE_TOOL_SCANCPUS": "no",
+    "amd64-microcode": "AMD64UCODE_INITRAMFS=early\n",
+    "intel-microcode": "IUCODE_TOOL_INITRAMFS=early\nIUCODE_TOOL_SCANCPUS=no\n",
 }
-"""By default, only the microcode for the build machine's processor is included."""
+"""Files for /etc/default. Without them, only the build machine's microcode is included."""
+_log = logging.getLogger(__name__)
 
 
 def check_kernel_config(release: str, config: str) -> None:
@@ -61,7 +73,10 @@ def check_kernel_config(release: str, config: str) -> None:
 
 
 def kernel_files(packages: Path, progress: Progress) -> Path:
-    """Returns a cached directory with `vmlinuz` and `initrd` for a package tree."""
+    """Returns a cached directory with `vmlinuz` and `initrd` for a package tree.
+
+    Logs a warning if the tree lacks microcode or network firmware.
+    """
     root = packages / "root"
 
     def build(result: Path) -> None:
@@ -70,19 +85,33 @@ def kernel_files(packages: Path, progress: Progress) -> Path:
         progress(f"building the initramfs for Linux {release}")
         shutil.copyfile(root / f"boot/vmlinuz-{release}", result / "vmlinuz")
         settings = result / "settings"
-        for name in ("hooks", "scripts", "conf.d"):
+        for name in ("hooks", "scripts/init-top", "conf.d", "default"):
             (settings / name).mkdir(parents=True)
         (settings / "initramfs.conf").write_text(_SETTINGS)
-        (settings / "hooks/storage").write_text(_HOOK)
-        (settings / "hooks/storage").chmod(0o755)
+        for name, text in (("hooks/storage", _HOOK), ("scripts/init-top/banner", _BANNER)):
+            (settings / name).write_text(text)
+            (settings / name).chmod(0o755)
+        for name, text in _MICROCODE.items():
+            (settings / "default" / name).write_text(text)
+        mounts = ["--bind", result, "/mnt", "--ro-bind", settings / "default", "/etc/default"]
         run_in_tree(
             root,
             ["mkinitramfs", "-d", "/mnt/settings", "-o", "/mnt/initrd", release],
             "build the initramfs",
             read_only=True,
-            options=["--bind", result, "/mnt", "--tmpfs", "/tmp", "--tmpfs", "/var/tmp"],  # noqa: S108
-            environ=_MICROCODE,
+            options=[*mounts, "--tmpfs", "/tmp", "--tmpfs", "/var/tmp"],  # noqa: S108
         )
         shutil.rmtree(settings)
+        missing = missing_microcode(root, (result / "initrd").read_bytes())
+        missing += missing_firmware(root, requested_firmware(root, release))
+        (result / "missing").write_text(", ".join(missing))
 
-    return cached_stage("kernel", [packages.name, _SETTINGS, _HOOK, *_MICROCODE], build, progress)
+    inputs = [packages.name, _SETTINGS, _HOOK, _BANNER, *_MICROCODE.values(), *NETWORK_DRIVERS]
+    files = cached_stage("kernel", inputs, build, progress)
+    if gaps := (files / "missing").read_text():
+        _log.warning(
+            "the image lacks %s; check that the mirror has non-free-firmware and build with "
+            "--refresh, or add packages with --package",
+            gaps,
+        )
+    return files

@@ -34,10 +34,16 @@ PACKAGES: Final = (
     "bubblewrap",
     "dbus",
     "e2fsprogs",
+    "ethtool",
     "initramfs-tools",
     "iproute2",
+    "iputils-ping",
+    "less",
     "libbpf1",
     "libstdc++6",
+    "nano",
+    "openssh-server",
+    "pciutils",
     "python3-pip",
     "qemu-system-x86",
     "systemd-boot-efi",
@@ -52,10 +58,14 @@ FIRMWARE_PACKAGES: Final = (
     "amd64-microcode",
     "firmware-bnx2",
     "firmware-bnx2x",
+    "firmware-intel-misc",
+    "firmware-misc-nonfree",
+    "firmware-netronome",
+    "firmware-qlogic",
     "firmware-realtek",
     "intel-microcode",
 )
-"""Installed if the mirror has the component non-free-firmware."""
+"""Installed if the mirror has the component non-free-firmware. `kernel_files` reports any gaps."""
 
 _VERSION: Final = "1"
 """Increment this to invalidate cached trees after changing how they are built."""

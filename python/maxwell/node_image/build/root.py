@@ -54,13 +54,23 @@ _REMOVED: Final = (
     "vmlinuz*",
     "boot/*",
     "dev/*",
+    "etc/ssh/ssh_host_*",  # each node generates its own key
+    "etc/systemd/system/ssh*",
+    "etc/systemd/system/multi-user.target.wants/ssh*",
     "etc/systemd/system/getty.target.wants",
     "etc/systemd/system/*.wants/apt-*",
     "etc/systemd/system/*.wants/dpkg-*",
     "etc/systemd/system/*.wants/e2scrub*",
     "var/*",
 )
-_LOGIN_UNITS: Final = ("getty@", "serial-getty@", "console-getty", "getty-static")
+_LOGIN_UNITS: Final = (
+    "getty@",
+    "serial-getty@",
+    "console-getty",
+    "getty-static",
+    "ssh",
+    "ssh.socket",
+)
 _SYSTEM_UNITS: Final = ("systemd-networkd", "systemd-resolved", "systemd-timesyncd")
 
 
@@ -174,7 +184,7 @@ def _configure(tree: Path) -> None:
 def _link_tree(source: Path, target: Path) -> None:
     def link(old: str, new: str) -> None:
         # Root owns all files in the image, so a set-group-ID program would get the group root.
-        # Nobody logs in, so no program needs either bit.
+        # Only root logs in, so no program needs either bit.
         if (mode := os.lstat(old).st_mode) & (stat.S_ISUID | stat.S_ISGID):
             shutil.copy2(old, new)
             os.chmod(new, mode & 0o777)

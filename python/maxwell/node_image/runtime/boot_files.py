@@ -22,6 +22,11 @@ if TYPE_CHECKING:
     from maxwell.node_image.runtime.config import ImageConfig
 
 _SYSTEM_AUTHORITIES: Final = Path("/etc/ssl/certs/ca-certificates.crt")
+_HEAT_TABLES: Final = {
+    "on": b'\n[heat]\nsensor = "auto"\n',
+    "log": b'\n[heat]\nsensor = "auto"\nlog_only = true\n',
+}
+"""The text that each value of `heat` adds to the daemon's configuration file."""
 
 
 def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
@@ -36,7 +41,7 @@ def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
             check_file_name(file.path)
             text = read_text(file.path, what="file", such_as="ca.pem", too_long=REFERENCE_HINT)
             if key == "daemon_config":
-                _check_daemon_config(file.path)
+                _check_daemon_config(file.path, config)
             elif key == "creds_file":
                 parse_credentials(text.encode())
             elif key == "env_key_file":
@@ -52,15 +57,21 @@ def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
             message = f"{file.where}: {error.message.removeprefix(f'{variable}: ')}"
             located = ConfigError(message, hint=error.hint).with_more(error.more)
             raise as_config_error(located) from None
+    if table := _HEAT_TABLES.get(config.heat):
+        start = copies["daemon_config"].read_bytes() if "daemon_config" in copies else b""
+        copies["daemon_config"] = directory / "daemon_config"
+        put_file(copies["daemon_config"], start + table, secret=True)
     return copies
 
 
-def _check_daemon_config(path: Path) -> None:
+def _check_daemon_config(path: Path, config: ImageConfig) -> None:
     from maxwell.config.parse import load_fleet
 
     read_config_file(path)  # Reports a syntax error without quoting a secret.
-    node = load_fleet(path, use="node").node
-    if node.power_mw is not None or node.budget_uj is not None:
+    fleet = load_fleet(path, use="node")
+    if fleet.heat is not None and config.heat:
+        raise ConfigError(f"{path} has [heat], and maxwell.toml sets heat", hint="remove one")
+    if fleet.node.power_mw is not None or fleet.node.budget_uj is not None:
         raise ConfigError(f"{path} sets power or budget", hint="move that line to maxwell.toml")
 
 

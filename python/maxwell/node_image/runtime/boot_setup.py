@@ -1,4 +1,4 @@
-"""`maxwell-setup.service`: turns `maxwell.toml` into the daemon's settings, once per boot.
+"""`maxwell-setup.service`: turns `maxwell.toml` into the node's settings, once per boot.
 
 This service runs as root, because only root can read the boot partition. It never opens a file that
 a job could have created. If it fails, systemd does not start the daemon.
@@ -21,7 +21,9 @@ from maxwell.node_image.runtime.config import (
     JOIN_VARIABLE,
     KEEP_BYTES_MIN,
     load_config,
+    misplaced_settings,
 )
+from maxwell.node_image.runtime.host_setup import activate_host, prepare_host
 from maxwell.node_image.runtime.last_boot import (
     LastBoot,
     check_nothing_dropped,
@@ -57,7 +59,9 @@ def prepare(layout: Layout) -> Settings:
     copies = copy_files(config, layout.setup_directory)
     settings = _settings(layout, config, config.name or last.name, copies)
     try:
-        store_last_boot(layout, LastBoot(settings.name, settings.limit, settings.cluster))
+        store_last_boot(
+            layout, LastBoot(settings.name, settings.limit, settings.cluster, config.host)
+        )
     except OSError as error:
         message = f"failed to write to the state partition: {error.strerror}"
         if error.errno == errno.ENOSPC:
@@ -70,7 +74,8 @@ def prepare(layout: Layout) -> Settings:
 def _settings(layout: Layout, config: ImageConfig, name: str, copies: dict[str, Path]) -> Settings:
     share = shutil.disk_usage(layout.state_partition).total // KEEP_DIVISOR
     keep_bytes = config.keep_bytes or max(KEEP_BYTES_MIN, min(KEEP_BYTES_DEFAULT_MAX, share))
-    options = ["--state", str(layout.state), "--no-page", "--http", str(config.port)]
+    address = f"{config.listen}:{config.port}" if config.listen else str(config.port)
+    options = ["--state", str(layout.state), "--no-page", "--http", address]
     options += ["--keep", f"{keep_bytes}B"]
     limit = ""
     if config.power_mw is not None:
@@ -102,6 +107,8 @@ def _settings(layout: Layout, config: ImageConfig, name: str, copies: dict[str, 
         show_token=config.show_token,
         limit=limit,
         cluster=cluster,
+        listen=config.listen,
+        warnings=misplaced_settings(config),
     )
 
 
@@ -118,6 +125,7 @@ def main() -> int:
     """Runs boot setup, and records a failure for the console."""
     layout = Layout()
     try:
+        activate_host(layout, prepare_host(layout))
         _check_mounts(layout)
         socket.sethostname(prepare(layout).name)
         for path in layout.setup_directory.iterdir():
@@ -127,7 +135,9 @@ def main() -> int:
         write_record(layout.setup_failure, Failure.from_exception(error))
         if not isinstance(error, MaxwellError):
             raise
-        sys.stderr.write(f"{error.code}: {error.message}\n")
+        for each in (error, *error.more):
+            hint = f"  hint: {each.hint}\n" if each.hint else ""
+            sys.stderr.write(f"{each.code}: {each.message}\n{hint}")
         return error.exit_code
     return 0
 

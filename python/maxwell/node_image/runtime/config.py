@@ -22,7 +22,9 @@ from maxwell.node_image.runtime.config_file import (
     hide_random_strings,
     read_config_file,
 )
-from maxwell.node_image.runtime.layout import SchedulerChoice
+from maxwell.node_image.runtime.host_config import NETWORK_KEYS, read_host_settings, read_listen
+from maxwell.node_image.runtime.layout import HostSettings, Problem, SchedulerChoice
+from maxwell.node_image.runtime.network_files import read_network_files
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,10 +44,13 @@ CREDENTIAL_VARIABLES: Final = {
 }
 """The environment variable that passes each `[cluster]` file to the daemon."""
 KEYS: Final = {
-    "node": ("power", "budget", "name", "cells", "scheduler", "keep", "daemon_config"),
-    "access": ("token", "show_token", "port"),
+    "node": ("power", "budget", "name", "cells", "scheduler", "keep", "heat", "daemon_config"),
+    "access": ("token", "show_token", "port", "listen", "ssh_keys", "console"),
+    "network": NETWORK_KEYS,
     "cluster": ("join", *CREDENTIAL_VARIABLES),
 }
+_ALSO_VARIABLES: Final = {"heat", "listen", "ssh_keys", "console", *NETWORK_KEYS}
+"""Keys that released files could use as variables in `[env]`, where they cause only a warning."""
 _RESERVED_VARIABLES: Final = {JOIN_VARIABLE, "MAXWELL_DATA_DIR", *CREDENTIAL_VARIABLES.values()}
 """Variables that determine the node's identity or that `[cluster]` sets."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
@@ -74,9 +79,12 @@ class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
     cells: int | None = None
     scheduler: SchedulerChoice = "auto"
     keep_bytes: int | None = None
+    heat: str = ""
     token: str = ""
     show_token: bool = False
     port: int = DEFAULT_PORT
+    listen: str = ""
+    host: HostSettings = msgspec.field(default_factory=HostSettings)
     join: str = ""
     is_standalone: bool = False
     """Whether the file leaves the cluster explicitly."""
@@ -86,7 +94,7 @@ class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load_config(path: Path) -> ImageConfig:
-    """Loads a configuration file. The files that it names are not read.
+    """Loads a configuration file and the network files next to it, but not the files it names.
 
     Raises:
         ConfigError: MX2220 with the line and the cause; further errors are in `more`.
@@ -96,15 +104,29 @@ def load_config(path: Path) -> ImageConfig:
     except ConfigError as error:
         raise as_config_error(error) from None
     try:
-        return _parse(data, Source(str(path), text), path.parent)
+        config = _parse(data, Source(str(path), text), path.parent)
     except ConfigError as error:
         raise as_config_error(hide_random_strings(error, path, text)) from None
+    host = msgspec.structs.replace(config.host, network_files=read_network_files(path.parent))
+    return msgspec.structs.replace(config, host=host)
+
+
+def misplaced_settings(config: ImageConfig) -> tuple[Problem, ...]:
+    """Returns a warning for each environment variable that has the name of a setting."""
+    return tuple(
+        Problem(
+            "warning",
+            f"{name} is in [env], where it only sets an environment variable",
+            f"to use the setting, move it below the line [{_table_of(name)}]",
+        )
+        for name in sorted(config.environment.keys() & _ALSO_VARIABLES)
+    )
 
 
 def _parse(data: Mapping[str, object], source: Source, directory: Path) -> ImageConfig:
     errors = ErrorCollector(source.name)
     root = _table(data, "", (*KEYS, "env"), source, errors)
-    node, access, cluster = (
+    node, access, network, cluster = (
         _table(_contents(root, name), name, keys, source, errors) for name, keys in KEYS.items()
     )
     node.exclusive("power", "budget", hint="set either a power cap or an energy budget")
@@ -126,9 +148,12 @@ def _parse(data: Mapping[str, object], source: Source, directory: Path) -> Image
         cells=_read_cells(node),
         scheduler=cast("SchedulerChoice", scheduler),
         keep_bytes=keep_bytes or None,
+        heat=node.choice("heat", ("off", "log", "on"), default="off") if node.has("heat") else "",
         token=_read_token(access),
         show_token=access.boolean("show_token", default=False),
         port=access.integer("port", default=DEFAULT_PORT, minimum=1024, maximum=65_535),
+        listen=read_listen(access),
+        host=read_host_settings(access, network),
         join=join,
         is_standalone=is_standalone,
         files=files,
@@ -248,7 +273,8 @@ def _read_environment(
     table = Table(data, source=source, path="env", known=(), open_keys=True, errors=errors)
     environment: dict[str, str] = {}
     for name, value in data.items():
-        if owner := _table_of(name):
+        is_variable = name in _ALSO_VARIABLES and isinstance(value, str)
+        if not is_variable and (owner := _table_of(name)):
             # A setting that was appended to the file must not be ignored.
             text, hint = "not an environment variable", f"move it below the line [{owner}]"
         elif name in _RESERVED_VARIABLES:

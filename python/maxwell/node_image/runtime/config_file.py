@@ -17,7 +17,8 @@ REFERENCE_HINT: Final = "see `maxwell docs node-image-config`"
 _ADDED_SUFFIXES: Final = (".txt", ".toml", ".rtf")
 """Extensions that editors append when they save a file under a new name."""
 _PUBLIC_LINE: Final = re.compile(
-    r"\s*(?:\[|(?:power|budget|name|cells|scheduler|keep|show_token|port)\b[^=]*=?)[^=]*"
+    r"\s*(?:\[|(?:power|budget|name|cells|scheduler|keep|heat|show_token|port|listen|console"
+    r"|interface|address|gateway|dns|ntp)\b[^=]*=?)[^=]*"
 )
 """Matches a table header, or one setting whose value is not a secret."""
 _POSSIBLE_SECRET: Final = re.compile(r"@|token\W*[\"'“”‘’]|[\w.~+/-]{16}")

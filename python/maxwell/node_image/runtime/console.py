@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import termios
 import time
 from collections import deque
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from maxwell.node_image.runtime.layout import Layout
@@ -22,7 +24,7 @@ MESSAGES_MAX: Final = 8
 _PIPE_BYTES: Final = 1 << 16
 _JOURNAL: Final = (
     "/usr/bin/journalctl", "--follow", "--quiet", "--output=cat", f"--lines={MESSAGES_MAX}",
-    "--identifier=maxwell",
+    "--boot", "--identifier=maxwell",
 )  # fmt: skip
 
 
@@ -55,7 +57,8 @@ def main() -> int:
     ports: list[SerialPort] = []
     with suppress(OSError):
         screens.append(Screen(SCREEN))
-    for device in serial_devices():
+    devices = serial_devices()
+    for device in devices:
         with suppress(OSError):
             ports.append(SerialPort(device))
     poller = StatusPoller(Layout())
@@ -64,6 +67,12 @@ def main() -> int:
     tail = MessageTail(journal.stdout.fileno())
     while True:
         status = poller.poll()
+        if status.host and (device := Path("/dev", status.host.console)) not in devices:
+            devices.append(device)
+            try:
+                ports.append(SerialPort(device, termios.B115200))
+            except OSError as error:
+                sys.stderr.write(f"failed to open {device}: {error.strerror}\n")
         messages = tail.latest()
         # Redraw the screen every time, because kernel and systemd messages overwrite it.
         for screen in screens:

@@ -1,4 +1,4 @@
-"""Remembers a node's name, limit and cluster, so that a damaged file cannot drop them silently."""
+"""Remembers a node's settings, for the boots at which its configuration file is damaged."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.node_image.runtime.config import NO_CLUSTER, UNLIMITED
-from maxwell.node_image.runtime.layout import read_record, write_record
+from maxwell.node_image.runtime.layout import HostSettings, read_record, write_record
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
@@ -25,6 +25,7 @@ class LastBoot(msgspec.Struct, frozen=True):
     name: str
     limit: str = ""
     cluster: str = ""
+    host: HostSettings = msgspec.field(default_factory=HostSettings)
 
 
 def load_last_boot(layout: Layout) -> LastBoot:

@@ -10,6 +10,7 @@ from maxwell.api.auth_token import TOKEN_FILE
 from maxwell.engine.kernel.capabilities import withhold_all_from_children
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node_image.runtime.layout import Failure, Settings, read_record, write_record
+from maxwell.node_image.runtime.network import await_address
 from maxwell.node_image.runtime.storage import maintain_spare_inodes
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import put_file
@@ -44,6 +45,8 @@ def launch(layout: Layout, up: Callable[[Sequence[str]], object]) -> None:
             raise NodeError(f"failed to read {layout.settings}", hint="restart the machine")
         maintain_spare_inodes(layout.state / "spare-inodes")
         install_token(layout.state, settings.token)
+        if settings.listen:
+            await_address(settings.listen)
         os.environ.update(settings.environment)
         may_fall_back = settings.scheduler == "auto" and not layout.scheduler_failure.exists()
         scheduler = "kernel" if may_fall_back or settings.scheduler == "kernel" else "freezer"

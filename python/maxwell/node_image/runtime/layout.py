@@ -41,8 +41,23 @@ class Layout(NamedTuple):
 
     @property
     def last_boot(self) -> Path:
-        """The previous boot's name, limit and cluster. Only root can change this file."""
+        """The previous boot's settings. Only root can read or change this file."""
         return self.root / "var/lib/maxwell-setup/last-boot.json"
+
+    @property
+    def ssh_host_key(self) -> Path:
+        """The SSH server's private key. Only root can read or change this file."""
+        return self.last_boot.with_name("ssh_host_ed25519_key")
+
+    @property
+    def ssh_directory(self) -> Path:
+        """The SSH server's files for this boot. Only root can open this directory."""
+        return self.root / "run/maxwell-ssh"
+
+    @property
+    def systemd_directory(self) -> Path:
+        """The configuration of systemd's services for this boot."""
+        return self.root / "run/systemd"
 
     @property
     def setup_directory(self) -> Path:
@@ -53,6 +68,11 @@ class Layout(NamedTuple):
     def settings(self) -> Path:
         """The `Settings` of this boot."""
         return self.setup_directory / "settings.json"
+
+    @property
+    def host_status(self) -> Path:
+        """The `HostStatus` of this boot."""
+        return self.setup_directory / "host.json"
 
     @property
     def setup_failure(self) -> Path:
@@ -82,10 +102,29 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     token: str = ""
     """The API token from the configuration file; empty to use a generated one."""
     show_token: bool = False
+    warnings: tuple[Problem, ...] = ()
     limit: str = ""
     """The power cap or budget for display; empty if there is none."""
     cluster: str = ""
     """The cluster's URLs without credentials; empty for a standalone node."""
+    listen: str = ""
+    """The API's address as in a URL; empty for all addresses."""
+
+
+class HostSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The validated settings of the network, SSH and the serial console."""
+
+    ssh_keys: tuple[str, ...] = ()
+    console: str = "ttyS0"
+    interface: str = ""
+    """A name or a MAC address; empty for all wired ports."""
+    addresses: tuple[str, ...] = ()
+    """Static addresses with their prefix lengths; empty for DHCP."""
+    gateways: tuple[str, ...] = ()
+    dns: tuple[str, ...] = ()
+    ntp: tuple[str, ...] = ()
+    network_files: dict[str, str] = {}
+    """The text of the operator's networkd files, by name."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -94,6 +133,18 @@ class Problem(msgspec.Struct, frozen=True):
     code: str
     message: str
     hint: str = ""
+
+
+class HostStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of applying `HostSettings`, for the console."""
+
+    ssh_fingerprint: str
+    """Empty if SSH is off."""
+    console: str
+    addresses: tuple[str, ...]
+    is_previous: bool
+    """Whether the last valid configuration applies instead of the current one."""
+    problems: tuple[Problem, ...]
 
 
 class Failure(msgspec.Struct, frozen=True):

@@ -1,19 +1,23 @@
-"""Lists the addresses at which clients can reach this machine."""
+"""Finds the addresses and network ports at which clients can reach this machine."""
 
 from __future__ import annotations
 
 import fcntl
 import socket
+import time
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final
+
+from maxwell.errors import ConfigError
 
 _SIOCGIFADDR: Final = 0x8915
 _IFREQ_BYTES: Final = 40
 _IFREQ_ADDRESS: Final = slice(20, 24)
 _IFA_F_UNSTABLE: Final = 0x01 | 0x20 | 0x40
 """The flags of temporary, deprecated and tentative IPv6 addresses."""
+_ADDRESS_WAIT_S: Final = 60
 
 
 def host_addresses() -> list[str]:
@@ -28,6 +32,35 @@ def host_addresses() -> list[str]:
     with suppress(OSError):  # IPv6 is disabled.
         table = Path("/proc/net/if_inet6").read_text("utf-8", "replace")
     return [str(address) for address in ipv4 if not address.is_loopback] + ipv6_addresses(table)
+
+
+def network_ports() -> list[str]:
+    """Describes each physical port by name, MAC address and state, starting with those in use."""
+    ports: list[str] = []
+    for device in sorted(Path("/sys/class/net").glob("*/device")):
+        with suppress(OSError):
+            facts = (device.with_name(name).read_text("ascii") for name in ("address", "operstate"))
+            ports.append(" ".join([device.parent.name, *map(str.strip, facts)]))
+    return sorted(ports, key=lambda port: not port.endswith(" up"))
+
+
+def await_address(host: str) -> None:
+    """Waits up to a minute until the machine has an address, which is written as in a URL.
+
+    Raises:
+        ConfigError: MX2220 if the address does not appear.
+    """
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    for _ in range(_ADDRESS_WAIT_S):
+        with suppress(OSError), socket.socket(family) as probe:
+            probe.bind((host.strip("[]"), 0))
+            return
+        time.sleep(1)
+    raise ConfigError(
+        f"listen: no network port has the address {host}",
+        code="MX2220",
+        hint="check the cable, and listen and [network] in maxwell.toml",
+    )
 
 
 def ipv6_addresses(table: str) -> list[str]:

@@ -17,12 +17,14 @@ from maxwell.client.sync import SyncNode
 from maxwell.cluster import node_api_models
 from maxwell.daemon.http.certificate import CERTIFICATE_FILE, FILE_BYTES_MAX
 from maxwell.errors import MaxwellError
-from maxwell.node_image.runtime.layout import Failure, Problem, Settings, read_record
-from maxwell.node_image.runtime.network import host_addresses
+from maxwell.node_image.runtime.layout import Failure, HostStatus, Problem, Settings, read_record
+from maxwell.node_image.runtime.network import host_addresses, network_ports
 from maxwell.node_image.runtime.storage import FULL_HINT, Storage, read_storage
 from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.node_image.runtime.layout import Layout
 
 JOIN_GRACE_POLLS: Final = 2
@@ -37,6 +39,9 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     state: State
     storage: Storage
     addresses: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+    """The network ports, only if the operator needs them to correct the configuration."""
+    host: HostStatus | None = None
     settings: Settings | None = None
     """None until boot setup has accepted the configuration."""
     node: Node | None = None
@@ -46,6 +51,16 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The API token, only if the operator has chosen to show it."""
     is_joined: bool = False
     problems: tuple[Problem, ...] = ()
+
+
+def address_conflicts(static: Sequence[str], assigned: Sequence[str]) -> list[Problem]:
+    """Returns a warning for each static address that several ports have."""
+    hosts = [address.strip("[]") for address in assigned]
+    return [
+        Problem("warning", f"several ports have the address {each}", "set interface in [network]")
+        for each in static
+        if hosts.count(each.partition("/")[0]) > 1
+    ]
 
 
 class StatusPoller:
@@ -74,12 +89,18 @@ class StatusPoller:
             problems += self._scheduler_problems(node)
             is_joined = bool(settings.cluster) and self._is_joined()
             problems += self._cluster_problems(settings, is_joined=is_joined)
+        host, addresses = read_record(layout.host_status, HostStatus), host_addresses()
+        conflicts = address_conflicts(host.addresses, addresses) if host else []
+        problems += [*conflicts, *(host.problems if host else ())]
+        problems += settings.warnings if settings else ()
         self._was_ready |= node is not None
         waiting: State = "not responding" if self._was_ready else "starting"
         return Status(
             state="failed" if failure else "ready" if node else waiting,
             storage=storage,
-            addresses=tuple(host_addresses()),
+            addresses=tuple(dict.fromkeys(addresses)),
+            ports=tuple(network_ports()) if conflicts or not addresses else (),
+            host=host,
             settings=settings,
             node=node,
             fingerprint=self._fingerprint(),

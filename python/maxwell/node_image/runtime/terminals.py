@@ -23,11 +23,14 @@ _HOME, _CLEAR_LINE, _CLEAR_BELOW, _HIDE_CURSOR = "\x1b[H", "\x1b[K", "\x1b[J", "
 class Terminal:
     """A terminal device that does not echo. Output that does not fit its buffer is dropped.
 
+    Args:
+        speed: a `termios` baud rate, for a port that the kernel has not set up as a console.
+
     Raises:
         OSError: the device cannot be opened.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, speed: int | None = None) -> None:
         self._descriptor = os.open(path, os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
             modes = termios.tcgetattr(self._descriptor)
@@ -35,6 +38,8 @@ class Terminal:
             modes[1] |= termios.OPOST | termios.ONLCR
             modes[2] |= termios.CLOCAL | termios.CREAD
             modes[3] = termios.ICANON
+            if speed is not None:
+                modes[4] = modes[5] = speed
             termios.tcsetattr(self._descriptor, termios.TCSANOW, modes)
         except termios.error as error:  # A serial port without hardware.
             self.close()
@@ -77,8 +82,8 @@ class Screen(Terminal):
 class SerialPort(Terminal):
     """A serial console, whose output is often logged. It prints only what has changed."""
 
-    def __init__(self, path: Path) -> None:
-        super().__init__(path)
+    def __init__(self, path: Path, speed: int | None = None) -> None:
+        super().__init__(path, speed)
         self._status: Sequence[str] = ()
         self._seen: deque[str] = deque(maxlen=SEEN_MESSAGES_MAX)
 

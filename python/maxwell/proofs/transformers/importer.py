@@ -243,7 +243,7 @@ def _unsupported(source: str, problems: list[str]) -> ProofError:
         f"cannot import {source!r}:{listed}",
         code="MX1740",
         hint="use an unquantised BERT, GPT-2 or Llama checkpoint with safetensors weights; "
-        "see `maxwell docs transformer-import`",
+        "see `maxwell docs transformer-model`",
     )
 
 

@@ -53,6 +53,7 @@ def run(
     duration: str | None = None,
     cores: int | Literal["all"] | None = None,
     cells: int | None = None,
+    gpus: int | None = None,
     memory_max: str | None = None,
     spend_max: str | None = None,
     energy_max: str | None = None,
@@ -68,6 +69,7 @@ def run(
     exclude: Sequence[str] = (),
     dirs: Sequence[str] | Mapping[str, str] = (),
     allow_hosts: Sequence[str] = (),
+    publish: Sequence[int | str] = (),
     model_servers: Sequence[str] = (),
     models: Sequence[str] = (),
     name: str | None = None,
@@ -99,6 +101,7 @@ def run(
         duration: the time limit, such as `"75 s"`.
         cores: the number of CPU cores to use, or `"all"` (the default).
         cells: an alias for a numeric `cores`.
+        gpus: the number of whole NVIDIA GPUs to assign. The call waits until they are free.
         memory_max: the memory limit for the whole process tree.
         spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
             energy is charged to `budget` if one is given.
@@ -122,8 +125,9 @@ def run(
         dirs: additional directories for the sandbox, each as `"HOST[:GUEST][:ro]"`, or a mapping
             from guest to host paths. Host paths are relative to the caller's working directory.
         allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
+        publish: ports of the sandbox to publish on 127.0.0.1, each as `"[HOST_PORT:]PORT"`.
         model_servers: model servers on this machine, each as `"HOST:PORT"`. The command pays for
-            their CPU time during its calls.
+            their CPU time and GPU energy during its calls.
         models: transformers to serve through the OpenAI API, each as `"[NAME=]MODEL"`. MODEL is
             `hf:OWNER/NAME`, a checkpoint directory, or a registered model's name or digest.
         name: the process name in the report.

@@ -43,6 +43,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
         masked_files: files with API keys that a sandbox must not see.
         cwd: the working directory; inherited by default.
         out: an existing output directory, or None to write no files.
+        has_terminal: whether a VM gives the command a controlling terminal.
     """
 
     argv: tuple[str, ...]
@@ -54,6 +55,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     masked_files: tuple[str, ...] = ()
     cwd: str | None = None
     out: Path | None = None
+    has_terminal: bool = False
 
 
 class CommandResult(NamedTuple):
@@ -77,6 +79,7 @@ def run_command(
     on_start: Callable[[], None] | None = None,
     on_progress: Callable[[str], None] | None = None,
     on_warning: Callable[[str, str], None] | None = None,
+    on_notice: Callable[[str], None] | None = None,
 ) -> CommandResult:
     """Runs a command to completion.
 
@@ -90,6 +93,7 @@ def run_command(
         on_start: called before anything is written to the output directory.
         on_progress: called with each step of importing a model, or building a VM's image.
         on_warning: called with the command's name and each warning that arises while it runs.
+        on_notice: called with the reason if the command has to wait for GPUs.
 
     Raises:
         ConfigError: a value is invalid; nothing has run.
@@ -123,6 +127,9 @@ def run_command(
             command.argv, process=command.process, node=command.node, cwd=command.cwd
         )
         (spec,) = fleet.processes
+        if command.has_terminal:
+            spec = msgspec.structs.replace(spec, tty=True)
+            fleet = msgspec.structs.replace(fleet, processes=(spec,))
         if command.models:
             from maxwell.engine.drivers.process.served_transformers import with_models
 
@@ -132,11 +139,16 @@ def run_command(
             journal.on_progress = on_progress
         if on_warning is not None:
             journal.on_warning = on_warning
+        if on_notice is not None:
+            journal.on_notice = on_notice
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
         confinement = _confinement(command) if spec.confine else None
         direct = DirectCommand(supervisor, environ, command.cwd, confinement, cores)
-        engine = DirectEngine(stack, fleet, journal, direct)
+        engine = DirectEngine(
+            stack, fleet, journal, direct, bool if cancelled is None else cancelled.is_set
+        )
+        journal.on_notice = lambda _: None  # From here on, `on_ready` describes the command.
         if in_foreground:
             from maxwell.executor.terminal import Foreground
 

@@ -14,7 +14,7 @@ from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, Skipp
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
 END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
@@ -66,7 +66,7 @@ def write_archive(
                 if content is not None:
                     out.write(content + bytes(padding))
                 elif member.isfile():
-                    _copy(entry, out)
+                    out.writelines(file_blocks(entry))
                     out.write(bytes(padding))
             except OSError as error:
                 if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -134,7 +134,8 @@ def _portable_target(entry: TreeEntry, root: str) -> str:
     raise OSError(errno.EINVAL, OUTSIDE_LINK)
 
 
-def _copy(entry: TreeEntry, out: IO[bytes]) -> None:
+def file_blocks(entry: TreeEntry) -> Iterator[bytes]:
+    """Yields as many bytes of a file as it had when it was listed."""
     # O_NONBLOCK: a FIFO may have replaced the file since it was listed.
     fd = os.open(entry.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=entry.parent_fd)
     try:
@@ -143,7 +144,7 @@ def _copy(entry: TreeEntry, out: IO[bytes]) -> None:
             block = os.read(fd, min(remaining, CHUNK_BYTES))
             if not block:
                 raise OSError(errno.EIO, "changed while being read")
-            out.write(block)
+            yield block
             remaining -= len(block)
     finally:
         os.close(fd)

@@ -1,17 +1,18 @@
-"""Validates a tar archive from an untrusted client before it is extracted."""
+"""Validates a tar archive from an untrusted client or job before it is extracted."""
 
 from __future__ import annotations
 
 import os
 import re
 import tarfile
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.util.archive.directory_walk import DEPTH_MAX, is_internal_link
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 ENTRY_BYTES: Final = 4_096
@@ -33,7 +34,11 @@ def check_archive(source: Path, bytes_max: int) -> int:
     Raises:
         tarfile.TarError: the archive is invalid, or needs more than `bytes_max`.
     """
-    _check_headers(source, bytes_max)
+    for count, header in enumerate(checked_headers(source), 1):
+        if header.isdev():
+            raise _unsupported(header)
+        if count * ENTRY_BYTES > bytes_max:
+            raise _too_large(bytes_max)
     paths: set[str] = set()
     total = 0
     try:
@@ -41,7 +46,9 @@ def check_archive(source: Path, bytes_max: int) -> int:
             for member in archive:
                 if member.name == ".":
                     continue
-                path = _checked_path(member)
+                path = checked_path(member)
+                if member.issym() and not is_internal_link(path, member.linkname):
+                    raise tarfile.TarError(f"{path[:80]!r} is a {OUTSIDE_LINK}")
                 total += member.size
                 while path and path not in paths:  # Extraction creates missing parents.
                     paths.add(path)
@@ -54,21 +61,20 @@ def check_archive(source: Path, bytes_max: int) -> int:
     return total
 
 
-def _checked_path(member: tarfile.TarInfo) -> str:
+def checked_path(member: tarfile.TarInfo) -> str:
+    """Returns a member's relative path, or raises `TarError` if that or its time is invalid."""
     path = member.name.removeprefix("./")
-    parts = path.split("/")
+    parts = [] if member.name == "." else path.split("/")
     if {"", ".", ".."} & set(parts) or "\0" in path + member.linkname or len(parts) > DEPTH_MAX:
         raise tarfile.TarError(f"invalid path {path[:80]!r}")
-    if member.issym() and not is_internal_link(path, member.linkname):
-        raise tarfile.TarError(f"{path[:80]!r} is a {OUTSIDE_LINK}")
     if not -(2**40) < member.mtime < 2**40:
         raise tarfile.TarError(f"{path[:80]!r} has an invalid modification time")
     return path
 
 
-def _check_headers(source: Path, bytes_max: int) -> None:
-    """Rejects the headers on which `tarfile` could spend unbounded time or memory."""
-    entries = extensions = 0
+def checked_headers(source: Path) -> Iterator[tarfile.TarInfo]:
+    """Yields each entry's header, unless `tarfile` could spend unbounded time or memory on it."""
+    extensions = 0
     length = source.stat().st_size
     with source.open("rb") as file:
         while (block := file.read(tarfile.BLOCKSIZE)).strip(b"\0"):
@@ -81,20 +87,30 @@ def _check_headers(source: Path, bytes_max: int) -> None:
                 if (
                     extensions > _EXTENSIONS_MAX
                     or header.size > _EXTENSION_BYTES_MAX
-                    or _UNSUPPORTED_RECORD.search(file.read(end - file.tell()))
+                    or (
+                        header.type == tarfile.XHDTYPE
+                        and _UNSUPPORTED_RECORD.search(file.read(end - file.tell()))
+                    )
                 ):
                     raise tarfile.TarError("unsupported extended header")
             elif header.type == tarfile.REGTYPE or (
-                header.type in (tarfile.DIRTYPE, tarfile.SYMTYPE) and not header.size
+                (header.isdir() or header.issym() or header.isdev()) and not header.size
             ):
-                entries, extensions = entries + 1, 0
-                if entries * ENTRY_BYTES > bytes_max:
-                    raise _too_large(bytes_max)
+                extensions = 0
+                yield header
             else:
-                raise tarfile.TarError(
-                    f"{header.name[:80]!r} is not a regular file, directory or symlink"
-                )
+                raise _unsupported(header)
             file.seek(end)
+
+
+def require_end_marker(file: IO[bytes], archive: tarfile.TarFile) -> None:
+    """Checks an archive that has been read. `tarfile` takes a truncated header for the end."""
+    if os.pread(file.fileno(), tarfile.BLOCKSIZE, archive.offset) != bytes(tarfile.BLOCKSIZE):
+        raise tarfile.ReadError("truncated archive")
+
+
+def _unsupported(header: tarfile.TarInfo) -> tarfile.TarError:
+    return tarfile.TarError(f"{header.name[:80]!r} is not a regular file, directory or symlink")
 
 
 def _too_large(bytes_max: int) -> tarfile.TarError:

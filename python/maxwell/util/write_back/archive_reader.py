@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from maxwell.util.archive.directory_tarball import file_mode
 from maxwell.util.archive.directory_walk import open_directory, walk
 from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
+from maxwell.util.archive.untrusted import require_end_marker
 from maxwell.util.user_file_io import CHUNK_BYTES
 from maxwell.util.write_back.baseline import Baseline, Fingerprint
 from maxwell.util.write_back.policy import Policy
@@ -118,9 +119,7 @@ def extract_changes(
         for path in () if policy.continues_repositories else after:
             if os.path.basename(path) == ".git" and _is_extracted_from(after, root, path):
                 baseline.written[os.fsencode(path)] = Fingerprint(stat.S_IFDIR | stat.S_IRWXU)
-        # `tarfile` takes a truncated header for the end, and the rest would look deleted.
-        if os.pread(file.fileno(), tarfile.BLOCKSIZE, archive.offset) != bytes(tarfile.BLOCKSIZE):
-            raise tarfile.ReadError("truncated archive")
+        require_end_marker(file, archive)  # Otherwise the rest would look deleted.
         for path, error in _put_changes(archive, before, writer):
             failed.add(path, error)
     for path in missing if deleted is None else missing.intersection(deleted):
@@ -188,7 +187,7 @@ def _put_changes(
 
 
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
-    if refusal := writer.filter.refusal(path, int(_describe(member)[0])):
+    if refusal := writer.filter.refusal(path, member_type(member)):
         if refusal.is_protected:  # The node then keeps the results.
             raise OSError(errno.EPERM, refusal.reason)
         writer.report.add(NOT_WRITTEN, refusal.reason, refusal.path)
@@ -198,15 +197,28 @@ def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: W
         for parent in itertools.accumulate(path.split("/")[:-1], "{}/{}".format):
             if not writer.baseline.versions(parent):
                 writer.put_directory(parent, 0o777)
+    mode = member.mode & 0o777 if member.isdir() else file_mode(member.mode)
+    put_member(archive, member, path, mode, writer)
+
+
+def member_type(member: tarfile.TarInfo) -> int:
+    """Returns the file type that a member has when it is extracted."""
+    return int(_describe(member)[0])
+
+
+def put_member(
+    archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, mode: int, writer: WriteBack
+) -> None:
+    """Writes a member that the writer's filter has accepted."""
     if member.isdir():
-        writer.put_directory(path, member.mode & 0o777)
+        writer.put_directory(path, mode)
     elif member.issym():
         writer.put_symlink(path, os.fsencode(member.linkname))
     elif content := archive.extractfile(member):  # Also resolves hard links in older archives.
         with content, closing(writer.stage_file(path)) as file:
             while chunk := content.read(CHUNK_BYTES):
                 file.write(memoryview(chunk))
-            writer.put_file(path, file, file_mode(member.mode), _nanoseconds(member.mtime))
+            writer.put_file(path, file, mode, _nanoseconds(member.mtime))
     else:
         raise OSError(errno.EINVAL, SPECIAL_FILE)
 

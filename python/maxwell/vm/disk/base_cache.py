@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.vm.disk.base_image import copied_entries, read_index, root_status, write_base
 from maxwell.vm.disk.sparse import link_or_copy
 from maxwell.vm.files.share_tree import BYTES_MAX, SizeCounter, originals
+from maxwell.vm.storage import is_settled
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,10 +31,6 @@ ENTRIES_MAX: Final = 16
 CACHE_BYTES_MAX: Final = BYTES_MAX + (1 << 30)
 """Room for one base of the largest size, with its padding."""
 UNUSED_S_MAX: Final = 7 * 24 * 3_600
-SETTLED_NS: Final = 50_000_000
-"""File times advance with the timer tick, so a younger file could change unnoticed."""
-_COARSE_SETTLED_NS: Final = 2_000_000_000
-"""The same for file systems that store whole seconds."""
 _LASTING_ERRORS: Final = frozenset({errno.EACCES, errno.ENAMETOOLONG})
 _FORMAT: Final = 1
 
@@ -91,7 +88,7 @@ def _entry_name(shares: Sequence[Share], owner: tuple[int, int]) -> str:
         add(number, root.st_dev, root.st_ino, root.st_mode)
         for entry in copied_entries(shares[number], counter, add):
             status, ctime_ns = entry.status, entry.status.st_ctime_ns
-            if now_ns - ctime_ns < (SETTLED_NS if ctime_ns % 10**9 else _COARSE_SETTLED_NS):
+            if not is_settled(ctime_ns, now_ns):
                 return ""
             identity = (status.st_dev, status.st_ino, status.st_mode, status.st_size)
             add(entry.path, *identity, status.st_mtime_ns, ctime_ns)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -58,6 +59,10 @@ def prepare_disk(spec: RunnerSpec, snapshot: Path | None) -> Path | None:
         for share in spec.shares
     ]
     _replace(directory / _LAYOUT, encode_json(shares))
+    # After a power failure, only the engine's record and these entries lead to the disk.
+    for path in (*directory.glob("*.json"), *directory.parents[:2]):
+        with suppress(PermissionError):  # A shared parent may not be readable.
+            sync_path(path)
     return directory
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import msgspec
 
+from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.errors import VmError
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.vm.channel import AgentChannel
@@ -114,7 +115,7 @@ def _free_bytes(shares: list[Share]) -> int:
 def _memory_mib(directory: Path) -> int:
     if (directory / DISK).stat().st_blocks * 512 < _LARGE_DISK_BYTES:
         return _MEMORY_MIB
-    host_mib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE") >> 20
+    host_mib = physical_memory_bytes() >> 20
     return _LARGE_MEMORY_MIB if host_mib > _LARGE_MEMORY_MIB else _MEMORY_MIB
 
 
@@ -127,7 +128,9 @@ def _moved(shares: list[Share], target: str) -> list[Share]:
 
     excluded = tuple(map(move, first.excluded))
     replaced = tuple((move(path), content) for path, content in first.replaced)
-    moved = msgspec.structs.replace(first, host=target, excluded=excluded, replaced=replaced)
+    moved = msgspec.structs.replace(
+        first, host=target, excluded=excluded, replaced=replaced, has_quota=False
+    )
     if target != first.host and any(share.host == target for share in shares):
         raise VmError(
             f"cannot recover the working directory into {target}, which the VM also used",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import stat
 import zlib
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.baseline import Fingerprint, is_bytecode_cache
+from maxwell.vm.disk.result_space import ResultSpace
 from maxwell.vm.files.pending import PendingFiles
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
@@ -55,7 +55,7 @@ class ChangeApplier:
         self._prefix = ""
         self._writers = writers
         self._unflushed = {writer: UnflushedEntries(writer) for writer in writers.values()}
-        self._free_bytes_min = {writers[index]: shares[index].free_bytes_min for index in writers}
+        self._space = {writers[index]: ResultSpace(shares[index]) for index in writers}
         self._limit_bytes = limit_bytes
         self._factor = _RECOVERY_FACTOR if is_recovery else 1
         self._writer: WriteBack | None = None
@@ -101,7 +101,7 @@ class ChangeApplier:
         if self._file is not None:
             writer, record, file = self._file
             with self._collect_failure(record):
-                self._check_space(writer, len(data))  # Other jobs write at the same time.
+                self._space[writer].add_content(len(data))
                 file.write(data)
 
     def finish_file(self, *, is_complete: bool) -> None:
@@ -123,7 +123,7 @@ class ChangeApplier:
         if _repeats_deleted_result(writer, record, target):
             return
         if record.kind in {Kind.FILE, Kind.DIRECTORY, Kind.SYMLINK}:
-            self._check_space(writer, record.size)
+            self._space[writer].add_entry(record.size)
         if record.kind == Kind.FILE:
             self._file = writer, record, writer.stage_file(record.path)
             return
@@ -137,11 +137,6 @@ class ChangeApplier:
             writer.delete(record.path)
         if writer.baseline.versions(record.path):
             self._unflushed[writer].add(record.path)
-
-    def _check_space(self, writer: WriteBack, size: int) -> None:
-        free_bytes_min = self._free_bytes_min[writer]
-        if free_bytes_min and shutil.disk_usage(writer.root).free - size < free_bytes_min:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     @contextmanager
     def _collect_failure(self, record: Record) -> Generator[None]:
@@ -188,6 +183,7 @@ class ChangeApplier:
         messages = failures.warnings("failed to copy files out of the VM")
         for writer in self._writers.values():
             writer.cancel_deletions() if messages else writer.commit()
+            self._space[writer].reset()
         for writer, entries in self._unflushed.items():
             try:
                 entries.flush()

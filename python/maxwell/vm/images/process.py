@@ -75,6 +75,14 @@ def resolve_process(
     return ImageProcess(argv, _read_account(image, user or config.user), directory, warnings)
 
 
+def interactive_command(image: Image, command: tuple[str, ...]) -> tuple[str, ...]:
+    """Replaces `ENTRY_POINT` with a shell if the image has no entry point."""
+    if command != ENTRY_POINT or (image.config and (image.config.entrypoint or image.config.cmd)):
+        return command
+    with translate_os_errors("read the image"), image.path.open("rb") as file:
+        return ("/bin/bash" if Inodes(file).find("/bin/bash") else "/bin/sh",)
+
+
 def process_variables(
     image: Image, account: Account, passed: Mapping[str, str], explicit: Collection[str]
 ) -> dict[str, str]:

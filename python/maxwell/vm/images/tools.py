@@ -37,7 +37,7 @@ PACKAGES: Final = {
 """The Debian package of each program."""
 BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
 IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
-DISK_TOOLS: Final = ("mke2fs", "mkfs.erofs")
+DISK_TOOLS: Final = ("mke2fs",)
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
 _DEBIAN_MARKER: Final = "/etc/debian_version"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import tempfile
 from typing import TYPE_CHECKING, Final
 
-from maxwell.errors import VmError
 from maxwell.vm.monitors import firecracker_memory
 from maxwell.vm.monitors.base import Monitor
 from maxwell.vm.monitors.firecracker_api import (
@@ -34,9 +33,6 @@ if TYPE_CHECKING:
     from maxwell.vm.timeout import ActiveTimeout
 
 AGENT_PORT: Final = 52
-VERSION_MIN: Final = (1, 15)
-"""The oldest version with upstream support. Before 1.11, the seccomp filter kills a process that
-was frozen during a timed wait, and free-page reporting needs 1.14."""
 _NESTING_BITS: Final = {0x1: 5, 0x8000_0001: 2}
 """The CPUID leaves and ECX bits of VMX and SVM, without which KVM refuses nested virtualisation.
 Firecracker rejects a leaf that the host lacks, but both vendors have both of these."""
@@ -64,14 +60,6 @@ class Firecracker(Monitor):
     def start(
         self, snapshot: Path | None, timeout: ActiveTimeout, disk: Path | None = None
     ) -> None:
-        version = self._machine.backend.version
-        # A paused VM can resume only with the version that saved it.
-        if snapshot is None and tuple(map(int, version.split("."))) < VERSION_MIN:
-            raise VmError(
-                f"Firecracker {version} is too old",
-                code="MX2101",
-                hint=f"install version {'.'.join(map(str, VERSION_MIN))} or later",
-            )
         self._was_booted = snapshot is None
         # The image's directory may be read-only, and /tmp may be in RAM.
         self._scratch = disk or (snapshot.parent if snapshot else None)

@@ -19,7 +19,6 @@ from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.vm.images.kernel import cached_kernel
 from maxwell.vm.images.staging import disk_full_error, staging_directory, translate_os_errors
 from maxwell.vm.images.tools import install_hint, require_x86_64
-from maxwell.vm.monitors.firecracker import VERSION_MIN
 from maxwell.vm.monitors.qemu import EMULATED_CPU
 from maxwell.vm.spec import AGENT_PATH, Backend, Machine
 
@@ -35,6 +34,8 @@ CHOICES: Final = ("auto", "firecracker", "qemu", "kvm", "emulation")
 PROBE_TIMEOUT_S: Final = 20
 """A boot with working KVM takes under a second. If it takes this long, emulation is faster."""
 PROBE_FAILURE_AGE_S_MAX: Final = 7 * 24 * 3_600
+_FIRECRACKER_MIN: Final = (1, 16, 1)
+"""In older versions, vsock connections can hang after a restore (pull requests 5882 and 5958)."""
 _QEMU: Final = "qemu-system-x86_64"
 _KVM: Final = "/dev/kvm"
 _RELEASE_BINARY: Final = re.compile(r"firecracker-v(\d+\.\d+\.\d+)-x86_64")
@@ -91,6 +92,11 @@ def known_backends() -> list[tuple[Backend, str | None]]:
     ]
 
 
+def retest(backend: Backend) -> str:
+    """Probes a monitor without reading or changing the cached result; returns why it failed."""
+    return _version_problem(backend) or _probe(backend, None)
+
+
 def has_vm_programs() -> bool:
     """Returns whether a monitor, its sandbox and the agent are installed. Runs nothing."""
     has_monitor = shutil.which(_QEMU) or _find_firecracker()
@@ -123,9 +129,10 @@ def _version_numbers(version: str) -> tuple[int, ...]:
 
 
 def _version_problem(backend: Backend) -> str:
-    if backend.monitor != "firecracker" or _version_numbers(backend.version) >= VERSION_MIN:
+    """Applies only to new VMs, because a paused one needs the version that saved it."""
+    if backend.monitor != "firecracker" or _version_numbers(backend.version) >= _FIRECRACKER_MIN:
         return ""
-    minimum = ".".join(map(str, VERSION_MIN))
+    minimum = ".".join(map(str, _FIRECRACKER_MIN))
     return f"Firecracker {backend.version} is too old: {minimum} or later is required"
 
 
@@ -255,9 +262,10 @@ def _probe(backend: Backend, progress: Progress | None) -> str:
         vcpus=1,
     )
     sandbox = checked_bubblewrap()
+    timeout_s = BOOT_TIMEOUT_S if backend.is_emulated else PROBE_TIMEOUT_S
     with translate_os_errors("test KVM"), staging_directory() as snapshot:
         for step, source in (("boot", None), ("resume from a snapshot", snapshot)):
-            timeout = ActiveTimeout(PROBE_TIMEOUT_S, step)
+            timeout = ActiveTimeout(timeout_s, step)
             try:
                 with create_monitor(machine, sandbox, "maxwell_probe=1") as monitor:
                     monitor.start(source, timeout)

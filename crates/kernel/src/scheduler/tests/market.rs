@@ -250,6 +250,23 @@ fn an_allowed_overrun_is_bounded_and_spares_the_pause_reserve() {
 }
 
 #[test]
+fn reserving_the_whole_balance_freezes_an_idle_tree_at_once_and_allows_withdrawals() {
+    let mut simulation = Simulation::new(1, &[Job(1, 2.0, 0, 1)]);
+    simulation.run(SECOND_NS);
+    let freezer = simulation.fixture.path("freezer0");
+    assert_eq!(read_to_string(&freezer).unwrap(), "0");
+    let cell = &mut simulation.fixture.cell;
+    cell.set_pause_reserve(0, 1 << 62, None).unwrap();
+    let before = cell.slots.read(0).unwrap();
+    assert_eq!((before.state, read_to_string(&freezer).unwrap().as_str()), (state::PAUSED, "1"));
+    cell.withdraw(0, 1_000_000).unwrap();
+    assert!(cell.slots.read(0).unwrap().purse.free <= before.purse.free - 1_000_000);
+    cell.set_pause_reserve(0, 0, None).unwrap();
+    simulation.run(SECOND_NS);
+    assert_eq!(read_to_string(&freezer).unwrap(), "0");
+}
+
+#[test]
 fn a_withdrawal_leaves_the_credits_for_cpu_time_that_is_not_billed_yet() {
     let mut simulation = Simulation::new(1, &[Job(1, 2.0, 1, 1)]);
     simulation.run(SECOND_NS + 5_000_000);

@@ -178,7 +178,8 @@ class LocalVms:
     async def _move(self, action: MoveVm, vm: _RunningVm) -> None:
         row = action.row
         try:
-            if (await self._refresh(row.name, vm)).paused:
+            status = await self._refresh(row.name, vm)
+            if status.paused and not status.paused_by_user:  # The latter stays on disk.
                 raise NodeError("it is paused, and cannot pay for a restore until it is funded")
             await self.sender.send(row, action.target)
         except Exception as cause:

@@ -5,6 +5,7 @@ The driver passes usage reports from the supervisor to the scheduler, and CPU ti
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.engine.core.process_state import RUN_TIMEOUT
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.gpu_charges import GpuCharges
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.handle import SupervisorHandle
+
+FINAL_READING_POLL_S: Final = 0.05
 
 
 class DirectCommand(NamedTuple):
@@ -81,6 +85,8 @@ class DirectDriver(CommandDriver):
     def timeout_s(self) -> float | None:
         """The time until the next deadline, if there is one."""
         now_ns = self._engine.clock.elapsed_ns
+        if self._scheduler.entry.gpu is not None:
+            return max(0, self._scheduler.epoch_end_ns - now_ns) / 1e9
         deadlines = (self.monitor.kill_at_ns, self._duration_ns)
         return min(((t - now_ns) / 1e9 for t in deadlines if t and t > now_ns), default=None)
 
@@ -103,6 +109,7 @@ class DirectDriver(CommandDriver):
             meter=chosen_meter(),
             erasure_tax=taxes_erasure(entry, self._engine.config),
             runner_spec=launch.runner_spec,
+            locks=entry.gpu_locks,
         )
         pid, entry.metered_by = _await_ready(self._supervisor)
         ready({"main": pid})
@@ -150,14 +157,29 @@ class DirectDriver(CommandDriver):
         engine.clock.read()
         now_ns = engine.clock.elapsed_ns
         if monitor.is_done:
+            while entry.gpu is not None and not entry.gpu.finish():
+                time.sleep(FINAL_READING_POLL_S)  # The closed socket would end `wait` at once.
+                engine.end_epoch()
             engine.end(entry, monitor.exit_status(), now_ns)
             return
+        if entry.gpu is not None:
+            self._bill_gpus(entry, entry.gpu, now_ns)
         if self._duration_ns is not None and now_ns >= self._duration_ns:
             monitor.terminate(RUN_TIMEOUT, now_ns)
         if status := stop_status(entry, now_ns):
             monitor.terminate(status, now_ns)
         monitor.tick(now_ns)
         self._send_signals()
+
+    def _bill_gpus(self, entry: ProcessEntry, gpu: GpuCharges, now_ns: int) -> None:
+        """Ends epochs on time, because the supervisor rarely reports a command that uses no CPU."""
+        scheduler = self._scheduler
+        if now_ns >= scheduler.epoch_end_ns:
+            scheduler.charge(scheduler.slot.cpu_ns, scheduler.slot.memory_bytes, 0)
+            self._check_funds(entry)
+            self.send_ceiling()
+        if gpu.cut_off is not None:
+            self.monitor.cut_off(gpu.cut_off, now_ns)
 
     def _handle_report(self, entry: ProcessEntry, report: tuple[object, ...]) -> None:
         self.monitor.on_report(report)
@@ -191,7 +213,7 @@ class DirectDriver(CommandDriver):
                 monitor.cut_off(out_of_funds("ran out of credits for memory rent"), now_ns)
             return
         budget, balance = entry.funds_credits, scheduler.balance
-        if balance <= (reserve := shutdown_reserve(entry, budget)):
+        if balance - entry.gpu_owed_uj <= (reserve := shutdown_reserve(entry, budget)):
             monitor.terminate(budget_used(budget, reserve), now_ns)
         if scheduler.is_spent:
             held = f" except {format_energy(balance)} reserved for sub-budgets" if balance else ""

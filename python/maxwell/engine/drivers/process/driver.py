@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.drivers.process.state_machine import CommandMonitor
+    from maxwell.engine.subsystems.gpu_billing import GpuBilling
     from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
@@ -127,6 +128,7 @@ class ProcessDriver(CommandDriver):
         reports: receives the results that commands report.
         limits: repeats the starts that fail at one of the host's limits.
         record_prefix: the path prefix of the commands' crash records; empty for none.
+        gpus: bills the commands' cards.
     """
 
     def __init__(
@@ -140,7 +142,9 @@ class ProcessDriver(CommandDriver):
         limits: HostLimits,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
+        gpus: GpuBilling | None = None,
     ) -> None:
+        self._gpus = gpus
         self._record_prefix = record_prefix
         self._inputs = inputs
         self._calls = calls
@@ -156,7 +160,7 @@ class ProcessDriver(CommandDriver):
         self._supervisors_ns = 0
         self._unreaped: list[CommandTree] = []
         self._settling: set[int] = set()
-        """The exited commands whose last model calls the gateway has yet to settle."""
+        """The exited commands whose last model calls or GPU readings have yet to be billed."""
         self._selector = selectors.EpollSelector()
         self._fork_client = ForkClient([MARK_VARIABLE], usage_prefix=record_prefix)
 
@@ -216,6 +220,7 @@ class ProcessDriver(CommandDriver):
             erasure_tax=taxes_erasure(entry, self._engine.config),
             runner_spec=launch.runner_spec,
             tty=entry.config.tty,
+            locks=entry.gpu_locks,
         )
         entry.energy_basis = self._tariff.constant_basis
         monitor = self.monitor_type(entry.config.memory_max_bytes, on_cell=True)
@@ -251,10 +256,10 @@ class ProcessDriver(CommandDriver):
         config, cwd = entry.config, self._directory_of(entry.config)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
-                return self._fork_client.spawn(cwd, stdin.fileno())
+                return self._fork_client.spawn(cwd, stdin.fileno(), entry.gpu_locks)
         if entry.pid not in self._input_pipes:
             self._input_pipes[entry.pid] = self._inputs.open_pipe(entry)
-        return self._fork_client.spawn(cwd, self._input_pipes[entry.pid])
+        return self._fork_client.spawn(cwd, self._input_pipes[entry.pid], entry.gpu_locks)
 
     def _close_input_pipe(self, entry: ProcessEntry) -> None:
         if (reader := self._input_pipes.pop(entry.pid, None)) is not None:
@@ -362,6 +367,8 @@ class ProcessDriver(CommandDriver):
         tree.entry.awaits_commit = False
         if self._trees.get(tree.entry.pid) is tree and not tree.monitor.is_done:
             tree.entry.launched_ns = self._engine.clock.elapsed_ns
+            if self._gpus is not None:
+                self._gpus.open(tree.entry)
             tree.supervisor.allow(NO_CEILING_NS, 0)
 
     def _create_record(self, tree: CommandTree) -> None:
@@ -376,6 +383,7 @@ class ProcessDriver(CommandDriver):
     def _apply(self, tree: CommandTree) -> None:
         """Sends the signals queued by `CommandMonitor`, and reports the exit status once final."""
         entry, monitor = tree.entry, tree.monitor
+        entry.is_stopping = entry.is_scheduled and not monitor.is_running
         signals = monitor.take_signals()
         tree.supervisor.signal_tree(signals)
         if signal.SIGKILL in signals:
@@ -390,6 +398,10 @@ class ProcessDriver(CommandDriver):
                 entry.supervisor_pid = entry.launched_ns = None
             else:
                 self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            return
+        if entry.gpu is not None and monitor.returncode is not None and not entry.gpu.finish():
+            tree.is_over = False
+            self._settling.add(entry.pid)
             return
         if entry.calls is not None:
             # Bill the last model call now, before the worker releases the command's balance.
@@ -471,7 +483,9 @@ class ProcessDriver(CommandDriver):
         economy, config = self._engine.economy, entry.config
         if config.on_broke == "pause":
             return None
-        left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
+        left = (
+            economy.ledger.statement(entry.pid).balance - entry.parked_credits - entry.gpu_owed_uj
+        )
         funded = received_credits(economy.ledger, entry) + entry.carried_uj
         least = shutdown_reserve(entry, funded)
         if config.top_up or config.default_budget_uj is not None:
@@ -481,6 +495,8 @@ class ProcessDriver(CommandDriver):
             account = config.home_account or config.account
             # Small initial funds would leave no time to exit, so reserve up to one CPU-second.
             reserve = max(entry.funds_credits // SHUTDOWN_DIVISOR, self._tariff.power_mw * 1_000)
+            if entry.gpu is not None:
+                reserve = max(reserve, entry.gpu.bill.reserve_uj)
             reserve = min(reserve, least)
             is_low = left <= reserve and not expects_income
             return out_of_funds(f"account {account!r} ran out of credits") if is_low else None
@@ -520,8 +536,18 @@ class ProcessDriver(CommandDriver):
                 os.unlink(tree.record_path)
 
     def on_epoch(self) -> None:
-        """Reaps supervisors that were slow to exit."""
+        """Reaps supervisors that were slow to exit, and checks the limits of GPU jobs."""
         self._unreaped = [tree for tree in self._unreaped if not self._reap(tree, 0)]
+        now_ns = self._engine.clock.elapsed_ns
+        # A large node settles too rarely for the power of a card.
+        for tree in filter(None, map(self._trees.get, self._gpus.pids if self._gpus else ())):
+            if (gpu := tree.entry.gpu) is None or tree.monitor.is_done:
+                continue
+            if gpu.cut_off is not None:
+                tree.monitor.cut_off(gpu.cut_off, now_ns)
+            elif tree.monitor.is_running and tree.entry.is_scheduled:
+                self._check_limits(tree, now_ns)
+            self._apply(tree)
 
     def _reap(self, tree: CommandTree, timeout_s: float) -> bool:
         """Waits for a supervisor and records its warnings; returns whether it has exited."""

@@ -12,7 +12,13 @@ from maxwell.engine.drivers.process.aws_credentials import with_passed_keys
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
-from maxwell.executor.guest_environment import API_VARIABLE, REPORT_VARIABLE
+from maxwell.errors import ConfigError
+from maxwell.executor.guest_environment import (
+    API_VARIABLE,
+    GPUS_VARIABLE,
+    HELD_GPUS_VARIABLE,
+    REPORT_VARIABLE,
+)
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.environment import is_set_up
 
@@ -25,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.confine.network import NetworkPolicy
+    from maxwell.executor.job_listeners import ListenerSpec
 
 
 class LaunchSpec(NamedTuple):
@@ -77,6 +84,8 @@ def open_services(
     if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
         passed = confinement.env if confinement is not None and network is not None else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
+    if entry.config.publish and entry.calls is not None and (address := entry.calls.address):
+        _check_published(entry.config, network, address.port)
     if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
         environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}
     # Only variables that the engine has set may select a socket to mount.
@@ -112,10 +121,47 @@ def prepare_launch(
             dirs=entry.config.dirs,
             network=network,
             sockets=sockets,
+            listeners=listeners_of(entry),
+            gpu_minors=entry.gpu_minors,
         )
+        _warn_of_missing_devices(entry)
+    if entry.gpus:
+        uuids = ",".join(entry.gpus)
+        environ = {**environ, GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids}
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     )
+
+
+def _warn_of_missing_devices(entry: ProcessEntry) -> None:
+    """CUDA creates missing device files with a setuid helper, which cannot work in a sandbox."""
+    from maxwell.executor.confine.gpu_access import device_paths
+
+    paths = device_paths(entry.gpu_minors) if entry.gpus else ()
+    if missing := [str(path) for path in paths if not path.exists()]:
+        entry.warnings.append(
+            f"CUDA may fail in the sandbox, because the host lacks {', '.join(missing)}; "
+            "run `nvidia-smi` and `nvidia-modprobe -u -c 0` on the host to create them"
+        )
+
+
+def listeners_of(entry: ProcessEntry) -> ListenerSpec:
+    from maxwell.executor.job_listeners import ListenerSpec
+
+    return ListenerSpec(entry.exec_socket, entry.port_source)
+
+
+def _check_published(spec: ProcessConfig, network: NetworkPolicy | None, gateway_port: int) -> None:
+    """Rejects publishing a port on which Maxwell itself listens in the sandbox."""
+    proxy_ports = network.proxy_settings(gateway_port)[0] if network else []
+    users = dict.fromkeys(proxy_ports, "its allowed hosts") | {gateway_port: "the model gateway"}
+    for mapping in spec.publish:
+        if user := users.get(mapping.port):
+            raise ConfigError(
+                f"publish: the sandbox uses port {mapping.port} to reach {user}",
+                code="MX1060",
+                hint="make the server listen on another port",
+            )
 
 
 def _network_policy(spec: ProcessConfig, environ: Mapping[str, str]) -> NetworkPolicy | None:
@@ -127,12 +173,12 @@ def _network_policy(spec: ProcessConfig, environ: Mapping[str, str]) -> NetworkP
 
 
 def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
-    """Validates a command's directories and allowed hosts before it is funded.
+    """Validates a command's directories, allowed hosts and published ports before it is funded.
 
     Raises:
         ConfigError: MX1060.
     """
-    _network_policy(spec, environ)
+    _check_published(spec, _network_policy(spec, environ), 0)
     if spec.dirs:
         from maxwell.executor.confine.mounts import check_directories
 

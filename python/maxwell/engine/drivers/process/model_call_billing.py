@@ -171,7 +171,7 @@ class ModelCalls(PurseOwner):
 
     def holds(self, request: Reserve) -> bool:
         """Returns whether a call must wait because the command is being paused or stopped."""
-        if self.hold.cause is not None:
+        if self.hold.cause is not None or self._entry.awaits_resume:
             return True
         self._monitor.check_loop(request.call)
         return self.hold.holds(request)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from maxwell.config import ProcessConfig
 from maxwell.gateway.bypass_detection import bypass_warnings, withheld_key_warnings
 from maxwell.gateway.environment import is_set_up, without_keys
 from maxwell.records.model_bill import is_local_server
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.api.models import Process
-    from maxwell.config import ProcessConfig
     from maxwell.records.model_bill import ModelBill
 
 
@@ -67,7 +67,9 @@ def budget_notes(process: ProcessConfig | Process) -> list[str]:
     if process.default_budget_uj is None or process.energy_max_uj is not None:
         return []
     budget = format_energy(process.default_budget_uj, exact=True)
-    return [f"CPU time and memory get a default budget of {budget}; --energy-max replaces it"]
+    has_gpus = process.gpus or (not isinstance(process, ProcessConfig) and process.awaits_gpus)
+    uses = "GPUs, CPU time and memory" if has_gpus else "CPU time and memory"
+    return [f"{uses} get a default budget of {budget}; --energy-max replaces it"]
 
 
 def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[str]:

@@ -43,7 +43,7 @@ from maxwell.engine.drivers.vm.suspension import (
     delete_checkpoint,
     suspend_error,
 )
-from maxwell.errors import InternalError, MaxwellError, VmError
+from maxwell.errors import InternalError, MaxwellError, NodeError, VmError
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -178,6 +178,8 @@ class VmDriver(ProcessDriver):
         Since admission, its template may have been removed or its directories may have grown. The
         job pays nothing, and its deadline does not run, until the runner starts.
         """
+        if entry.vm is not None and self.has_checkpoint(entry):
+            entry.vm.starts_dormant = entry.vm.is_broke or entry.is_paused_by_user
         cwd = os.path.realpath(self._directory_of(entry.config))
         try:
             environ, confinement = self._host_settings(entry)
@@ -218,6 +220,9 @@ class VmDriver(ProcessDriver):
 
     def _find_machine(self, entry: ProcessEntry) -> PreparedVm:
         if entry.vm is not None and (checkpoint := entry.vm.checkpoint) is not None:
+            from maxwell.vm.checkpoint import read_manifest
+
+            entry.vm.checkpoint_bytes = read_manifest(checkpoint).size_bytes
             return verify_checkpoint(entry.config, checkpoint)
         try:
             return self._prepare_machine(replace(entry.config, image=entry.admitted.digest))
@@ -298,6 +303,31 @@ class VmDriver(ProcessDriver):
 
     # Suspension.
 
+    def has_checkpoint(self, entry: ProcessEntry) -> bool:
+        return entry.vm is not None and entry.vm.checkpoint is not None
+
+    def on_pause_changed(self, entry: ProcessEntry) -> None:
+        if (vm := self._vms.get(entry.pid)) is not None:
+            vm.suspension.pause_failure = ""
+            self._update(vm)
+
+    def is_pause_applied(self, entry: ProcessEntry) -> bool:
+        if not entry.is_paused_by_user:
+            return not self.has_checkpoint(entry)
+        if (vm := self._vms.get(entry.pid)) is not None and vm.suspension.pause_failure:
+            raise suspend_error(entry, vm.suspension.pause_failure)
+        return entry.vm is not None and entry.vm.is_on_disk
+
+    def resume_credits(self, entry: ProcessEntry) -> int:
+        suspension = self._vms[entry.pid].suspension
+        if suspension.hold is not None:
+            raise NodeError(
+                f"cannot resume process {entry.name!r}: its node is moving it or shutting down",
+                code="MX2005",
+                hint="try again in a moment",
+            )
+        return suspension.resume_credits
+
     def hold(
         self,
         entry: ProcessEntry,
@@ -370,7 +400,8 @@ class VmDriver(ProcessDriver):
             vm.monitor.terminate(ExitStatus("deadline", "timeout", "reached its deadline"), now_ns)
         vm.monitor.tick(now_ns)
         if slot.pid == entry.pid:  # Otherwise the worker has not yet registered the VM.
-            has_capacity = not vm.suspension.is_due or self._has_snapshot_capacity()
+            needs_snapshot = vm.suspension.is_due and vm.monitor.phase == "running"
+            has_capacity = not needs_snapshot or self._has_snapshot_capacity()
             vm.suspension.update(slot, Market(self._tariff.power_mw, self._rival_ppm, has_capacity))
         entry.warnings += vm.monitor.take_warnings()
         self._apply(vm.tree)
@@ -443,7 +474,7 @@ class VmDriver(ProcessDriver):
 
     def _is_about_to_resume(self, entry: ProcessEntry) -> bool:
         is_starting = not entry.is_scheduled and not self._limits.is_deferred(entry)
-        return is_starting and entry.vm is not None and entry.vm.checkpoint is not None
+        return is_starting and self.has_checkpoint(entry)
 
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         """Keeps the disk and fails the job if its files did not all reach the host."""

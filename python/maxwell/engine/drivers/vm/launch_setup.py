@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
 from maxwell.engine.core.vm_status import VmStatus
-from maxwell.engine.drivers.process.launch_setup import LaunchSpec, open_services
+from maxwell.engine.drivers.process.launch_setup import LaunchSpec, listeners_of, open_services
 from maxwell.gateway.environment import gateway_key
 
 if TYPE_CHECKING:
@@ -125,7 +125,9 @@ def runner_launch(
         network=services.network,
         sockets=services.sockets,
         checkpoint=entry.vm.checkpoint,
+        is_dormant=entry.vm.starts_dormant,
         disk=disk,
+        listeners=listeners_of(entry),
     )
     return LaunchSpec(
         launch.argv, launch.environ, services.environ, launch.memory_max, launch.runner_spec

@@ -12,10 +12,12 @@ from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.state_machine import RESCHEDULED
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.vm.state_machine import VmMonitor
-    from maxwell.vm.kept_disks import DiskOwner
+    from maxwell.vm.kept_disks import DiskOwner, KeptDisk
 
 _MISSING: Final = "some results not copied back"
 
@@ -92,14 +94,17 @@ class VmResults:
         return self._is_restored and status.cause not in RESCHEDULED and status.outcome != "lost"
 
 
-def crash_warning(record_prefix: str, pid: int) -> str:
-    """Says how to recover the files of a VM that a daemon's crash ended; empty without a disk."""
+def crashed_disks(record_prefix: str, pids: Iterable[int]) -> dict[int, KeptDisk]:
+    """Returns the disks that a daemon's crash has left, by the pid of their VM."""
     from maxwell.vm.kept_disks import kept_disks
 
-    for disk in kept_disks():
-        if disk.owner.attempt == _attempt(record_prefix, pid):
-            return f"{_MISSING}; {_remedy(disk.owner, disk.path.name)}"
-    return ""
+    disks = {disk.owner.attempt: disk for disk in reversed(kept_disks())}  # The newest wins.
+    return {pid: disk for pid in pids if (disk := disks.get(_attempt(record_prefix, pid)))}
+
+
+def crash_warning(disk: KeptDisk) -> str:
+    """Says how to recover the files of a VM that a daemon's crash ended."""
+    return f"{_MISSING}; {_remedy(disk.owner, disk.path.name)}"
 
 
 def _attempt(record_prefix: str, pid: int) -> str:

@@ -1,8 +1,8 @@
 """Decides when a VM is written to disk and when it resumes, and keeps funds for both.
 
-A VM is suspended while it is broke (`on_broke = "pause"`), or while the daemon holds it for a move
-or a restart. The runner does the work and is frozen with its job, so this module also sets the
-job's pause reserve, its allowed overrun and its bid.
+A VM is suspended while it is broke (`on_broke = "pause"`), while its user has paused it, or while
+the daemon holds it for a move or a restart. The runner does the work and is frozen with its job, so
+this module also sets the job's pause reserve, its allowed overrun and its bid.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from maxwell.engine.core.spending_limits import out_of_funds, pause_reserve_spen
 from maxwell.engine.drivers.vm.costs import snapshot_credits, sync_credits
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.overrun import CopyFunds, allowance_uj, overrun_limit_uj
-from maxwell.engine.subsystems.pause_reserve import rent_reserve
+from maxwell.engine.subsystems.pause_reserve import WHOLE_BALANCE, rent_reserve
 from maxwell.errors import VmError
 from maxwell.units import NS_PER_S, PPM
 
@@ -41,8 +41,6 @@ MONITOR_BYTES: Final = 96 << 20
 """The resident memory of the runner and the monitor, which a checkpoint does not include."""
 QUOTA_PPM_MIN: Final = 50_000
 """On a hot node, a snapshot takes about 20 s at this share of a core."""
-RESTORING_BYTES: Final = 48 << 20
-"""A runner with more resident memory than this has started its monitor."""
 
 
 class Market(NamedTuple):
@@ -81,6 +79,7 @@ class Suspension:
 
     Attributes:
         hold: the current hold, if any.
+        pause_failure: why the VM is frozen in memory, although its user has paused it.
     """
 
     def __init__(
@@ -99,8 +98,7 @@ class Suspension:
         self._supervisor = supervisor
         self._directory = directory
         self.hold: Hold | None = None
-        self._is_dormant = self._vm.is_broke
-        """A dormant runner has not yet run; the pause reserve keeps it from restoring the VM."""
+        self.pause_failure = ""
         self._stays_in_memory = False
         """Whether a snapshot has failed since the VM was last funded."""
         self._paused_at: tuple[int, int] | None = None
@@ -113,13 +111,27 @@ class Suspension:
         self._dumped_bytes = 0 if entry.admitted.vm is None else entry.admitted.vm.dumped_bytes
         self._copy_funds = CopyFunds(engine, entry)
         self._overrun_max_uj: int | None = None
+        self._sent_credits = 0
         if self._vm.checkpoint is not None:
-            monitor.phase = "suspended" if self._is_dormant else "resuming"
+            monitor.phase = "suspended" if self._vm.starts_dormant else "resuming"
 
     @property
     def is_due(self) -> bool:
         """Whether the VM belongs on disk."""
-        return self._vm.is_broke or self.hold is not None
+        is_pausing = self._is_paused and not self.pause_failure
+        return is_pausing or self._vm.is_broke or self.hold is not None
+
+    @property
+    def _is_paused(self) -> bool:
+        return self._entry.is_paused_by_user and self._monitor.is_running
+
+    @property
+    def resume_credits(self) -> int:
+        """The balance that the VM must exceed to continue."""
+        if self._vm.is_broke:
+            return self._resume_threshold()
+        needs_restore = self._monitor.phase == "suspended" and not self._is_refilled()
+        return self._pause_reserve() or (self._snapshot_credits // 2 if needs_restore else 0)
 
     @property
     def has_priority(self) -> bool:
@@ -137,8 +149,7 @@ class Suspension:
         memory_bytes = self._vm.checkpoint_bytes + MONITOR_BYTES
         self._snapshot_credits = snapshot_credits(memory_bytes, self._dumped_bytes, power_mw)
         self._sync_credits = sync_credits(power_mw)
-        self._entry.pause_reserve_credits = self._pause_reserve()
-        return {"pause_reserve": self._entry.pause_reserve_credits}
+        return {"pause_reserve": self._refresh_reserve()}
 
     def release(self, why: str) -> None:
         """Ends the hold. Callers that still wait for the checkpoint receive an error."""
@@ -152,14 +163,15 @@ class Suspension:
         match report:
             case ("vm", "running") if vm.checkpoint is not None:
                 # The runner has deleted the checkpoint.
-                vm.checkpoint, vm.checkpoint_bytes, self._is_dormant = None, 0, False
+                vm.checkpoint, vm.checkpoint_bytes = None, 0
                 self._log("vm_resumed")
             case ("vm", "suspended", int(size_bytes)):
                 vm.checkpoint_bytes = size_bytes
                 reserve = self._rent_reserve() + self._snapshot_fund()
                 is_pausable = entry.config.on_broke == "pause"
                 self._vm.is_broke |= is_pausable and self._balance() <= reserve
-                cause = "broke" if self.hold is None else self.hold.cause
+                cause = "pause" if self._is_paused else "broke"
+                cause = cause if self.hold is None else self.hold.cause
                 self._log("vm_suspended", bytes=size_bytes, cause=cause)
             case ("vm", "failed", *_) if vm.checkpoint is not None:
                 # The runner deletes the checkpoint before it lets the guest run.
@@ -190,17 +202,23 @@ class Suspension:
                 self.release("it did not get enough CPU time")
             elif monitor.phase != "suspending" and self._cannot_pay(slot, market):
                 self.release("it cannot pay for the snapshot")
+        needs_snapshot = self._is_paused and monitor.phase == "running" and not self._vm.is_broke
+        if needs_snapshot and self._cannot_pay(slot, market):
+            self.pause_failure = "it cannot pay for the snapshot; add energy with `maxwell fund`"
         if monitor.phase == "suspended":
-            self._update_suspended(slot)
+            self._update_suspended()
         elif monitor.phase == "running" and self.is_due and market.has_capacity:
             self._suspend()
         self._send_bid(slot, market)
         self._send_reserve(self._allow_overrun(slot, market))
-        self._vm.state = "running" if monitor.has_run else ""
+        previous, self._vm.state = self._vm.state, "running" if monitor.has_run else ""
         if monitor.phase == "suspended":
             self._vm.state = "suspended" if self.hold is None else "held"
+        if self._entry.is_paused_by_user and self._vm.state != previous:
+            # After a crash, the job's row says whether its checkpoint may be resumed.
+            self._engine.usage_store.save(self._entry, is_reservation=False)
 
-    def _update_suspended(self, slot: Slot) -> None:
+    def _update_suspended(self) -> None:
         monitor = self._monitor
         if not monitor.is_running:
             is_handed_over = self.is_handed_over
@@ -209,11 +227,9 @@ class Suspension:
                 monitor.hand_over()
             elif not monitor.is_done:
                 self._resume()  # The guest may have written files since its last copy.
-        elif self._is_dormant and slot.memory_bytes > RESTORING_BYTES:
-            self._resume()  # The runner got too far before its worker froze it.
         elif self.hold is not None:
             self._notify(self.hold, None)
-        elif not self._vm.is_broke:
+        elif not (self._vm.is_broke or self._is_paused):
             self._resume()
 
     def _suspend(self) -> None:
@@ -227,10 +243,11 @@ class Suspension:
 
     def _resume(self) -> None:
         self._monitor.phase = "resuming"
-        if not self._is_dormant:
-            self._supervisor.send_to_runner("resume")
+        self._supervisor.send_to_runner("resume")
 
     def _fail(self, why: str) -> None:
+        if self._is_paused:
+            self.pause_failure = why
         if self._vm.is_broke:
             self._vm.is_broke, self._stays_in_memory = False, True
             self._monitor.warn(f"it was paused in memory, where it pays full rent: {why}")
@@ -316,11 +333,18 @@ class Suspension:
             return allowance_uj(limit_uj // 2, power_mw)
         return 0
 
+    def _refresh_reserve(self) -> int:
+        """Updates the job's pause reserve, and returns the amount that its cell must not spend."""
+        self._entry.pause_reserve_credits = self._pause_reserve()
+        is_at_rest = self._monitor.phase == "suspended" or not self.is_due
+        is_frozen = self._is_paused and is_at_rest
+        return WHOLE_BALANCE if is_frozen else self._entry.pause_reserve_credits
+
     def _send_reserve(self, overrun_max_uj: int) -> None:
         entry, sent_uj, self._overrun_max_uj = self._entry, self._overrun_max_uj, overrun_max_uj
-        credits = self._pause_reserve()
-        if (credits, overrun_max_uj) != (entry.pause_reserve_credits, sent_uj):
-            entry.pause_reserve_credits = credits
+        credits = self._refresh_reserve()
+        if (credits, overrun_max_uj) != (self._sent_credits, sent_uj):
+            self._sent_credits = credits
             amounts = {"credits": credits, "overrun_max_uj": overrun_max_uj}
             self._engine.send(entry, {"op": "pause_reserve", "pid": entry.pid, **amounts})
 

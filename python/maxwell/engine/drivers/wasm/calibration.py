@@ -23,7 +23,7 @@ import msgspec
 from maxwell.energy import EnergyModel, HostPaths, Measurement
 from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
 from maxwell.energy.model import INTERVAL_PPM_MIN
-from maxwell.energy.sources.rapl_zones import find_zones
+from maxwell.energy.sources.rapl_zones import expected_zones, find_zones
 from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
 from maxwell.util.address_space import limit_bytes
@@ -181,6 +181,8 @@ def _cache_key(*, counters: bool) -> str:
     """
     zones = find_zones(HostPaths()) if counters else ()
     key = " ".join(("counters", *(zone.domain for zone in zones)))
+    if zones and zones != expected_zones(HostPaths()):
+        key += " incomplete"
     return key if (limit := limit_bytes()) is None else f"{key} within {limit}"
 
 

@@ -96,7 +96,7 @@ class WasmDriver(Driver):
     ) -> None:
         del cpus
         config, node = entry.config, self._fleet.node
-        if self._engine.reading.provenance == "silicon":
+        if self._engine.reading.provenance == "silicon" or self._engine.reading.counted_uj:
             # The counters measure the node, but modules are charged by the energy model.
             entry.energy_basis = self._engine.energy.module_basis
         seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None

@@ -1,0 +1,143 @@
+"""Runs a command inside a job, with the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+import aiohttp
+
+from maxwell.api.exec_models import ExecInput
+from maxwell.client import exec_protocol, requests
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+    from typing import Unpack
+
+    from maxwell.client.aio import AsyncNode
+    from maxwell.client.exec_protocol import ExecOptions, ExecResult, ExecState
+
+
+class AsyncExec:
+    """A command inside a job. Iterating yields `(1, stdout)` and `(2, stderr)` until it exits.
+
+    Other tasks may send input and signals meanwhile. Both are ignored after the exit.
+    """
+
+    def __init__(self, node: AsyncNode, state: ExecState, response: aiohttp.ClientResponse) -> None:
+        self._node = node
+        self._state = state
+        self._response = response
+
+    @property
+    def exit_code(self) -> int | None:
+        """The exit status; None until all output has been read."""
+        return self._state.exit_code
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the timeout ended the command."""
+        return self._state.timed_out
+
+    async def __aiter__(self) -> AsyncIterator[tuple[int, bytes]]:
+        while self.exit_code is None:
+            if output := self._state.feed(await _read_line(self._response)):
+                yield output
+
+    async def write(self, data: bytes | str) -> bool:
+        """Sends input, and returns whether the command accepts more. Requires `stdin=True`.
+
+        As with a pipe, this waits for the command, which may be waiting for its output to be read.
+        """
+        for body in exec_protocol.split_input(data):
+            if not await self._send(body):
+                return False
+        return True
+
+    async def close_stdin(self) -> None:
+        """Ends the input. A terminal receives Ctrl-D."""
+        await self._send(ExecInput(close_stdin=True))
+
+    async def resize(self, rows: int, columns: int) -> None:
+        """Changes the size of the command's terminal."""
+        await self._send(ExecInput(size=(rows, columns)))
+
+    async def signal(self, number: int) -> None:
+        """Sends a signal to the command's process group."""
+        await self._send(ExecInput(signal=number))
+
+    async def _send(self, body: ExecInput) -> bool:
+        try:
+            return (await self._node.ask(self._state.request(body))).is_stdin_open
+        except NodeError as error:
+            if error.code != exec_protocol.NOT_RUNNING:
+                raise
+            return False
+
+
+@asynccontextmanager
+async def stream(
+    node: AsyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    stdin: bool = False,
+    tty: bool = False,
+    size: tuple[int, int] | None = None,
+    **options: Unpack[ExecOptions],
+) -> AsyncGenerator[AsyncExec]:
+    """Starts a command. Leaving the block ends it if it is still running."""
+    body = exec_protocol.start_body(command, options, stdin=stdin, tty=tty, size=size)
+    path = requests.process_path(name, "/exec")
+    async with node.opened(
+        "POST", path, body, silence_max_s=exec_protocol.SILENCE_MAX_S
+    ) as response:
+        state = exec_protocol.ExecState(node.address, name)
+        state.feed(await _read_line(response))
+        yield AsyncExec(node, state, response)
+
+
+async def run(
+    node: AsyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    input: bytes | str | None = None,  # noqa: A002
+    check: bool = False,
+    bytes_max: int,
+    **options: Unpack[ExecOptions],
+) -> ExecResult:
+    """Runs a command to its end and collects its output."""
+    output = exec_protocol.ExecOutput(bytes_max)
+    async with stream(node, name, command, stdin=bool(input), **options) as running:
+        reading = asyncio.create_task(_read_all(running, output))
+        writing = asyncio.create_task(_write_all(running, input))
+        try:
+            await asyncio.gather(reading, writing)
+        finally:
+            reading.cancel()
+            writing.cancel()
+            await asyncio.gather(reading, writing, return_exceptions=True)
+    result = output.result(running.exit_code, timed_out=running.timed_out)
+    if check:
+        exec_protocol.require_success(command, result)
+    return result
+
+
+async def _read_all(running: AsyncExec, output: exec_protocol.ExecOutput) -> None:
+    async for part in running:
+        output.add(*part)
+
+
+async def _write_all(running: AsyncExec, data: bytes | str | None) -> None:
+    if data and await running.write(data):
+        await running.close_stdin()
+
+
+async def _read_line(response: aiohttp.ClientResponse) -> bytes:
+    try:
+        return await response.content.readline()
+    except (aiohttp.ClientError, OSError):
+        return b""

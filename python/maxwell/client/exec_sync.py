@@ -1,0 +1,150 @@
+"""Runs a command inside a job, with the synchronous client."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import contextmanager, suppress
+from http.client import HTTPException
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.exec_models import ExecInput
+from maxwell.client import exec_protocol, requests
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterable, Iterator, Sequence
+    from http.client import HTTPResponse
+    from typing import Unpack
+
+    from maxwell.client.exec_protocol import ExecOptions, ExecResult
+    from maxwell.client.sync import SyncNode
+
+_READ_BYTES: Final = 128 << 10
+
+
+class SyncExec:
+    """A command inside a job. Iterating yields `(1, stdout)` and `(2, stderr)` until it exits.
+
+    Other threads may send input and signals meanwhile. Both are ignored after the exit.
+    """
+
+    def __init__(self, node: SyncNode, name: str, response: HTTPResponse) -> None:
+        self._node = node
+        self._lines = _read_lines(response)
+        self._state = exec_protocol.ExecState(node.address, name)
+        self._input_error: Exception | None = None
+        self._read_event()
+
+    @property
+    def exit_code(self) -> int | None:
+        """The exit status; None until all output has been read."""
+        return self._state.exit_code
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the timeout ended the command."""
+        return self._state.timed_out
+
+    def __iter__(self) -> Iterator[tuple[int, bytes]]:
+        while self.exit_code is None:
+            if self._input_error is not None:
+                raise self._input_error
+            if output := self._read_event():
+                yield output
+
+    def write(self, data: bytes | str) -> bool:
+        """Sends input, and returns whether the command accepts more. Requires `stdin=True`.
+
+        As with a pipe, this waits for the command, which may be waiting for its output to be read.
+        """
+        return all(map(self._send, exec_protocol.split_input(data)))
+
+    def feed(self, chunks: Iterable[bytes | str]) -> threading.Thread:
+        """Sends all input from a new thread, and closes it. Iterating raises any failure."""
+
+        def send() -> None:
+            try:
+                if all(map(self.write, chunks)):
+                    self.close_stdin()
+            except Exception as error:
+                self._input_error = error
+
+        thread = threading.Thread(target=send, daemon=True)
+        thread.start()
+        return thread
+
+    def close_stdin(self) -> None:
+        """Ends the input. A terminal receives Ctrl-D."""
+        self._send(ExecInput(close_stdin=True))
+
+    def resize(self, rows: int, columns: int) -> None:
+        """Changes the size of the command's terminal."""
+        self._send(ExecInput(size=(rows, columns)))
+
+    def signal(self, number: int) -> None:
+        """Sends a signal to the command's process group."""
+        self._send(ExecInput(signal=number))
+
+    def _send(self, body: ExecInput) -> bool:
+        try:
+            return self._node.ask(self._state.request(body)).is_stdin_open
+        except NodeError as error:
+            if error.code != exec_protocol.NOT_RUNNING:
+                raise
+            return False
+
+    def _read_event(self) -> tuple[int, bytes] | None:
+        return self._state.feed(next(self._lines, b""))
+
+
+def _read_lines(response: HTTPResponse) -> Iterator[bytes]:
+    """Yields lines until the connection ends. `readline` would read 8 KiB at a time."""
+    rest = b""
+    with suppress(OSError, HTTPException):
+        while data := response.read1(_READ_BYTES):
+            *lines, rest = (rest + data).split(b"\n")
+            yield from lines
+
+
+@contextmanager
+def stream(
+    node: SyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    stdin: bool = False,
+    tty: bool = False,
+    size: tuple[int, int] | None = None,
+    **options: Unpack[ExecOptions],
+) -> Generator[SyncExec]:
+    """Starts a command. Leaving the block ends it if it is still running."""
+    body = exec_protocol.start_body(command, options, stdin=stdin, tty=tty, size=size)
+    path = requests.process_path(name, "/exec")
+    with node.opened(
+        "POST", path, [body], length=len(body), silence_max_s=exec_protocol.SILENCE_MAX_S
+    ) as response:
+        yield SyncExec(node, name, response)
+
+
+def run(
+    node: SyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    input: bytes | str | None = None,  # noqa: A002
+    check: bool = False,
+    bytes_max: int,
+    **options: Unpack[ExecOptions],
+) -> ExecResult:
+    """Runs a command to its end and collects its output."""
+    output = exec_protocol.ExecOutput(bytes_max)
+    with stream(node, name, command, stdin=bool(input), **options) as running:
+        feeding = running.feed([input]) if input else None
+        for part in running:
+            output.add(*part)
+    if feeding is not None:
+        feeding.join()  # Its connection must be back in the pool before the client closes.
+    result = output.result(running.exit_code, timed_out=running.timed_out)
+    if check:
+        exec_protocol.require_success(command, result)
+    return result

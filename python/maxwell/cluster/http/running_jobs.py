@@ -1,0 +1,117 @@
+"""Routes the operator's `exec`, `cp`, `pause` and `resume` to the node that runs the job.
+
+A request is proxied once and has no time limit. A grant's requests need no routing here, because
+its jobs run on its home node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+from starlette.routing import Route
+
+from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.job_status import process_of
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.job_registration import cluster_timeout_error
+from maxwell.daemon.http.job_access import START_TIMEOUT_S, not_ready_error
+from maxwell.daemon.http.responses import json_response
+from maxwell.daemon.http.routes import RUNNING_JOB_ROUTES
+from maxwell.errors import NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from starlette.requests import Request
+    from starlette.types import ASGIApp
+
+    from maxwell.cluster.http.job_request_router import JobLocator
+    from maxwell.cluster.http.proxy import ProxyClient
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.http.handlers import Handlers
+
+_START_POLL_S: Final = 0.2
+"""Nodes publish starts with a delay, so the assigned node is asked at this interval."""
+
+
+class RunningJobRouter:
+    """Serves `RUNNING_JOB_ROUTES` for the whole cluster.
+
+    Attributes:
+        routes: serve clients.
+        proxied_routes: serve peers, with the same handlers, so that a command's input may arrive
+            through any node.
+    """
+
+    def __init__(
+        self, member: Member, handlers: Handlers, locator: JobLocator, proxy: ProxyClient
+    ) -> None:
+        self._member, self._locator, self._proxy = member, locator, proxy
+        served = [(route, getattr(handlers, route.name)) for route in RUNNING_JOB_ROUTES]
+        self.routes: Final = [
+            Route(route.path, partial(self._route, route.name, handler), methods=[route.method])
+            for route, handler in served
+        ]
+        self.proxied_routes: Final = [
+            Route(route.path, handler, methods=[route.method]) for route, handler in served
+        ]
+
+    async def _route(
+        self, action: str, local_handler: Callable[[Request], Awaitable[ASGIApp]], request: Request
+    ) -> ASGIApp:
+        node = await self._locate(request, action)
+        if isinstance(node, JobRow):
+            return json_response(process_of(node))
+        if node == self._member.name:
+            return await local_handler(request)
+        down = NodeError(
+            f"node {node}, which runs {request.path_params['name']!r}, is not responding",
+            code="MX2031",
+            hint="check its status with `maxwell node ls`",
+        )
+        if not self._locator.is_up(node):
+            raise down
+        down.hint = f"the request may have taken effect; {down.hint}"
+        return self._proxy.to(node, grant=None, unreachable=down)
+
+    async def _locate(self, request: Request, action: str) -> str | JobRow:
+        """Returns the job's node once it has one, or this node if the name is unknown.
+
+        A job that waits for a node is paused or resumed in its row, which is returned instead.
+        """
+        name: str = request.path_params["name"]
+        deadline_s = time.monotonic() + START_TIMEOUT_S
+        while (row := await self._locator.job(request)) is not None:
+            if row.state == "ended":
+                raise NodeError(
+                    f"process {name!r} has exited",
+                    code="MX2002",
+                    hint=f"run `maxwell why {name}` for details",
+                )
+            if row.state == "running" or self._locator.is_lost(row):
+                return row.node
+            if action in {"pause", "resume"} and (
+                stored := await self._store_pause(name, is_paused=action == "pause")
+            ):
+                return stored
+            if time.monotonic() >= deadline_s:
+                raise not_ready_error(name)
+            await asyncio.sleep(_START_POLL_S)
+        pinned = await self._locator.peer_process(name)
+        return self._member.name if pinned is None else str(pinned.node)
+
+    async def _store_pause(self, name: str, *, is_paused: bool) -> JobRow | None:
+        """Returns a waiting job's updated row, or None if the caller has to try again."""
+        member = self._member
+        if (row := member.jobs.get(name)) is None or row.state != "waiting":
+            return None
+        if not member.is_connected:
+            raise cluster_timeout_error(f"{name!r} was not {'paused' if is_paused else 'resumed'}")
+        # Even an unchanged row is written, because the cached one may be outdated.
+        row = replace(row, is_paused=is_paused)
+        revision = await member.write(WriteJob(row, member.reconciler.revision_of(name)))
+        return None if revision is None else row

@@ -1,0 +1,181 @@
+"""Runs commands inside jobs for HTTP clients, and streams their output as events."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from base64 import b64decode, b64encode
+from codecs import getincrementaldecoder
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.exec_models import (
+    EXIT_TIMEOUT,
+    HEARTBEAT_S,
+    ExecEvent,
+    ExecInput,
+    ExecRequest,
+    ExecStatus,
+)
+from maxwell.api.models import Error
+from maxwell.daemon.http.exec_connection import ExecConnection, encode_command
+from maxwell.daemon.http.exec_slots import ExecSlots
+from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, json_response
+from maxwell.daemon.http.routes import LINES_TYPE
+from maxwell.daemon.http.validation import read_json_body
+from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.vm.protocol import STDERR, STDOUT
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    from maxwell.daemon.http.job_access import JobAccess
+
+
+class ExecService:
+    """The handlers of the exec routes."""
+
+    def __init__(self, access: JobAccess) -> None:
+        self._access = access
+        self._slots = ExecSlots()
+        self._sessions: dict[tuple[int, str], ExecSession] = {}
+
+    async def start(self, request: Request) -> Response:
+        """Starts a command and streams its events. A disconnect ends the command."""
+        name = request.path_params["name"]
+        process = await self._access.authorize(name, "exec")
+        with ExitStack() as stack:
+            stack.enter_context(self._slots.hold(name, process.pid))
+            body = await read_json_body(request, ExecRequest)
+            command, first_input = encode_command(body), _decode_input(body.input, body.encoding)
+            job = await self._access.connect(name, "exec")
+            stack.callback(job.writer.close)
+            if await request.is_disconnected():
+                raise NodeError("the client disconnected while the job was starting")
+            connection = ExecConnection(job.reader, job.writer, command, name)
+            session = ExecSession(connection, body, first_input)
+            stack.callback(session.close)
+            key = job.process.pid, session.id
+            self._sessions[key] = session
+            stack.callback(self._sessions.pop, key)
+            lines = (encode(event) + b"\n" async for event in session.events())
+            return ClosingStreamingResponse(lines, LINES_TYPE, stack.pop_all().close)
+
+    async def input(self, request: Request) -> Response:
+        """Passes input, a size or a signal to a command of the named job."""
+        name, exec_id = request.path_params["name"], request.path_params["id"]
+        # Late input is common, and aiohttp leaks a connection that is answered in mid-request.
+        body = await read_json_body(request, ExecInput)
+        process = await self._access.authorize(name, "exec")
+        session = self._sessions.get((process.pid, exec_id))
+        if session is None:
+            raise NodeError(
+                f"no command with the ID {exec_id[:40]!r} is running in {name!r}",
+                code="MX2002",
+                hint="an ID is valid only while the command's event stream is open",
+            )
+        return json_response(await session.apply(body))
+
+
+class ExecSession:
+    """Translates between one command's connection and the API's requests and events."""
+
+    def __init__(self, connection: ExecConnection, body: ExecRequest, first_input: bytes) -> None:
+        self.id: Final = secrets.token_hex(16)
+        self._connection = connection
+        self._encoding = body.encoding
+        self._decoders = {s: getincrementaldecoder("utf-8")("replace") for s in (STDOUT, STDERR)}
+        self._has_timed_out = False
+        self._is_writing = False
+        # As in docker, a terminal without input does not receive Ctrl-D.
+        closes = not body.stdin and (bool(first_input) or not body.tty)
+        self._first_write = asyncio.create_task(self._write(first_input, closes=closes))
+        self._timer: asyncio.TimerHandle | None = None
+        if body.timeout_ms is not None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(body.timeout_ms / 1_000, self._time_out)
+
+    def close(self) -> None:
+        self._connection.close()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    async def events(self) -> AsyncIterator[ExecEvent]:
+        """Yields the ID, then output and heartbeats, and last the exit status or an error."""
+        yield ExecEvent(id=self.id)
+        try:
+            while (event := await self._next_output()) is not None:
+                yield event
+                await asyncio.sleep(0)  # A fast writer must not starve other requests.
+            last = ExecEvent(exit_code=self._connection.exit_code)
+        except MaxwellError as error:
+            last = ExecEvent(error=Error(code=error.code, message=error.message, hint=error.hint))
+            if self._has_timed_out:
+                last = ExecEvent(exit_code=EXIT_TIMEOUT, timed_out=True)
+        for stream, decoder in self._decoders.items():
+            if rest := decoder.decode(b"", final=True):
+                yield _output_event(stream, rest)
+        yield last
+
+    async def apply(self, body: ExecInput) -> ExecStatus:
+        """Applies a request. Only one may wait with input, which bounds memory and keeps order."""
+        data = _decode_input(body.input, self._encoding)
+        has_input = bool(data) or body.close_stdin
+        if has_input and self._is_writing:
+            raise NodeError(
+                "the command has not read the previous input yet",
+                code="MX2005",
+                hint="wait for the response to one request before sending more input",
+            )
+        if body.size is not None:
+            self._connection.resize(*body.size)
+        if body.signal is not None:
+            self._connection.signal(body.signal)
+        if has_input:
+            self._is_writing = True
+            try:
+                await asyncio.shield(self._first_write)
+                await self._write(data, closes=body.close_stdin)
+            finally:
+                self._is_writing = False
+        return ExecStatus(is_stdin_open=self._connection.is_stdin_open)
+
+    async def _write(self, data: bytes, *, closes: bool) -> None:
+        await self._connection.write(data)
+        if closes:
+            self._connection.close_stdin()
+
+    async def _next_output(self) -> ExecEvent | None:
+        try:
+            async with asyncio.timeout(HEARTBEAT_S):
+                output = await self._connection.read()
+        except TimeoutError:
+            return ExecEvent()
+        if output is None:
+            return None
+        stream, data = output
+        if self._encoding == "base64":
+            return _output_event(stream, b64encode(data).decode())
+        return _output_event(stream, self._decoders[stream].decode(data))
+
+    def _time_out(self) -> None:
+        self._has_timed_out = True
+        self._connection.close()
+
+
+def _output_event(stream: int, text: str) -> ExecEvent:
+    return ExecEvent(stdout=text) if stream == STDOUT else ExecEvent(stderr=text)
+
+
+def _decode_input(text: str, encoding: str) -> bytes:
+    try:
+        return b64decode(text, validate=True) if encoding == "base64" else text.encode()
+    except ValueError as error:
+        raise ConfigError(
+            f"input: invalid {encoding}: {error}",
+            code="MX1004",
+            hint="use the `encoding` that the command was started with, without line breaks",
+        ) from None

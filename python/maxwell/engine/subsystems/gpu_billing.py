@@ -1,0 +1,270 @@
+"""Charges the energy that assigned cards use above idle to their jobs, at one credit per µJ.
+
+A card cannot be paid for in advance, so each reading adds to the job's debt, which counts against
+its limits at once. A refilled job pays from its account first, because a card would empty its
+balance between two top-ups. The rest is withdrawn from the balance, or kept from the final refund.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.engine.core.gpu_charges import GpuCharges
+from maxwell.engine.core.process_state import LOW_BALANCE_RENT_S, ExitStatus
+from maxwell.engine.core.spending_limits import (
+    COSTLY_SHUTDOWN_DIVISOR,
+    out_of_funds,
+    refill_max,
+    within_reservation,
+)
+from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.engine.subsystems.gpu_usage import PJ_PER_UJ, CardUsage
+from maxwell.gpu.readings import POLL_NS
+from maxwell.records.gpu_bill import GpuBill
+from maxwell.rent import rent_per_second
+from maxwell.units import format_energy, format_power
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Withdrawn
+    from maxwell.gpu.monitor import GpuMonitor
+
+STOP_DELAY_NS: Final = 5 * POLL_NS
+"""One period each for the sensor, the poll and the epoch, and two for the final reading."""
+DEBT_RESERVES_MAX: Final = 6
+"""The debt, in reserves, that income may repay. Queued kernels keep running after a freeze."""
+UNKNOWN_LIMIT_MW: Final = 700_000
+"""The power limit that is assumed for a card that reports none."""
+
+
+class _Job(NamedTuple):
+    entry: ProcessEntry
+    charges: GpuCharges
+    cards: list[CardUsage]
+    debits: deque[int]
+    """The withdrawals that the job's cell has yet to confirm."""
+
+
+def _unreadable_status(job: _Job, left_uj: int | None) -> ExitStatus | None:
+    """Returns the exit status of a job that cannot continue without readings from its cards."""
+    now_ns, is_frozen = time.monotonic_ns(), job.entry.is_paused
+    for card in job.cards:
+        if card.is_gone(now_ns):
+            return ExitStatus("lost", "supervisor_lost", card.reading.gap_message or "")
+    unbilled_uj = sum(card.unbilled_max_uj(now_ns, is_frozen=is_frozen) for card in job.cards)
+    if left_uj is None or unbilled_uj <= left_uj:
+        return None
+    return out_of_funds("its GPUs could not be read, and may have used up its funds")
+
+
+class GpuBilling(Subsystem):
+    """Bills cards every epoch, and decides when their jobs must be frozen or killed.
+
+    Args:
+        engine: the engine.
+        monitor: watches the assigned cards.
+        withdraw: debits a standalone command's balance and returns the amount; None with cells.
+    """
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        monitor: GpuMonitor,
+        withdraw: Callable[[int], int] | None = None,
+    ) -> None:
+        self._engine = engine
+        self._ledger = engine.economy.ledger
+        self._monitor = monitor
+        self._withdraw = withdraw
+        self._jobs: dict[int, _Job] = {}
+
+    @property
+    def pids(self) -> list[int]:
+        """The jobs that are being billed."""
+        return list(self._jobs)
+
+    @property
+    def limit_mw(self) -> int:
+        """The sum of the power limits of the cards that are being billed."""
+        return sum(job.charges.limit_mw for job in self._jobs.values())
+
+    def open(self, entry: ProcessEntry) -> None:
+        """Starts billing the cards of a command that is about to execute."""
+        if not entry.gpus or entry.gpu is not None:
+            return
+        cards = [CardUsage(self._monitor.reading(one), self._limit_mw(one)) for one in entry.gpus]
+        limit_mw = sum(card.limit_mw for card in cards)
+        entry.shutdown_credits = reserve_uj = limit_mw * STOP_DELAY_NS // PJ_PER_UJ
+        entry.gpu = GpuCharges(GpuBill(cards=",".join(entry.gpus), reserve_uj=reserve_uj), limit_mw)
+        job = self._jobs[entry.pid] = _Job(entry, entry.gpu, cards, deque())
+        funds_uj = entry.config.energy_max_uj or (0 if entry.is_refilled else entry.funds_credits)
+        if 0 < funds_uj < reserve_uj:
+            self._warn(
+                entry,
+                f"its GPUs can use {format_energy(reserve_uj)} before it is stopped, which is more "
+                f"than its limit of {format_energy(funds_uj)}",
+            )
+        economy, count = self._engine.economy, sum(len(one.cards) for one in self._jobs.values())
+        economy.cover_gpus(entry.config.account, cards=count)
+        if self._has_income(entry) and not economy.covers_gpus and economy.net_mw < limit_mw:
+            self._warn(
+                entry,
+                f"its GPUs can draw {format_power(limit_mw)}, more than the power cap allows, so "
+                f"it may be slowed or stopped; {self._power_advice(job)}",
+            )
+
+    def _limit_mw(self, uuid: str) -> int:
+        inventory = self._monitor.inventory
+        card = None if inventory is None else inventory.card(uuid)
+        return (0 if card is None else card.power_limit_mw) or UNKNOWN_LIMIT_MW
+
+    def poll(self) -> None:
+        for job in self._jobs.values():
+            if job.charges.exited_ns is not None:
+                self._read(job)
+
+    def on_epoch(self) -> None:
+        for job in self._jobs.values():
+            self._read(job)
+            if job.entry.is_scheduled and job.charges.exited_ns is None:
+                slot = self._engine.settle(job.entry)  # This also keeps the job from being skipped.
+                self._pay_from_account(job)
+                self._pay_from_balance(job, slot.memory_bytes)
+                self._enforce(job)
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Completes the bill. `Economy.close` collects the remaining debt."""
+        if (job := self._jobs.pop(entry.pid, None)) is not None:
+            self._read(job, is_last=True)
+            self._pay_from_account(job)
+
+    # Readings.
+
+    def _read(self, job: _Job, *, is_last: bool = False) -> None:
+        entry, charges, cards, _ = job
+        if charges.is_final:
+            return
+        now_ns = charges.exited_ns or time.monotonic_ns()
+        for card in cards:
+            card.update(self._monitor.reading(card.reading.uuid), entry.supervisor_pid, now_ns)
+            if is_last:  # A cell ended the job, so there is no time for another reading.
+                card.extrapolate(now_ns)
+            for text in card.warnings():
+                self._warn(entry, text)
+        before_uj = charges.bill.energy_uj
+        charges.bill = replace(
+            charges.bill,
+            energy_uj=sum(card.energy_uj for card in cards),
+            estimated_uj=sum(card.estimated_uj for card in cards),
+            interval_uj=sum(card.interval_uj for card in cards),
+            gaps=sum(card.gaps for card in cards),
+            shared_cards=sum(card.is_shared for card in cards),
+        )
+        used_uj = charges.bill.energy_uj - before_uj
+        self._engine.energy.gpu_uj += used_uj
+        self._engine.economy.cover_gpus(entry.config.account, used_uj)
+        if charges.exited_ns is not None:
+            charges.is_final = all(card.reading.covers(now_ns) for card in cards)
+
+    def _warn(self, entry: ProcessEntry, text: str) -> None:
+        if text not in entry.warnings:
+            entry.warnings.append(text)
+            self._engine.journal.warn_about(self._engine.clock.elapsed_ns, entry.name, text)
+
+    # Payment.
+
+    def _in_account(self, entry: ProcessEntry) -> int:
+        """Returns the credits that a job may still draw from its account."""
+        if not entry.is_refilled or self._withdraw is not None:
+            return 0
+        free = self._ledger.balance(entry.config.account) - entry.account_reserved_credits
+        credits, room = within_reservation(entry, max(0, free)), refill_max(self._ledger, entry)
+        return credits if room is None else min(credits, room)
+
+    def _in_balance(self, entry: ProcessEntry) -> int:
+        return self._ledger.lease_balance(entry.pid) - entry.parked_credits
+
+    def _pay_from_account(self, job: _Job) -> None:
+        entry, charges, _, debits = job
+        if (credits := min(charges.owed_uj - sum(debits), self._in_account(entry))) > 0:
+            self._ledger.burn_from_account(entry.pid, credits)
+            entry.refilled_credits += credits
+            charges.paid_credits += credits
+
+    def _pay_from_balance(self, job: _Job, memory_bytes: int) -> None:
+        entry, charges, _, debits = job
+        kept = max(entry.pause_reserve_credits, LOW_BALANCE_RENT_S * rent_per_second(memory_bytes))
+        kept += 0 if entry.calls is None else entry.calls.energy.pending
+        credits = min(charges.owed_uj, self._in_balance(entry) - kept) - sum(debits)
+        if credits <= 0:
+            return
+        if self._withdraw is not None:
+            self._burn(job, self._withdraw(credits))
+        else:
+            debits.append(credits)
+            self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
+
+    def confirm(self, event: Withdrawn) -> bool:
+        """Records a cell's debit; returns False if it is for something else, as `Withdrawals`."""
+        job = self._jobs.get(event.pid)
+        if job is None or not job.debits or job.debits[0] != event.requested:
+            return False
+        job.debits.popleft()
+        self._burn(job, event.credits)
+        return True
+
+    def _burn(self, job: _Job, credits: int) -> None:
+        self._ledger.hold_request(job.entry.pid, credits)
+        self._ledger.settle_inference(job.entry.pid, credits, burned=credits, premium=0)
+        job.charges.paid_credits += credits
+
+    # Limits.
+
+    def _has_income(self, entry: ProcessEntry) -> bool:
+        return entry.is_refilled and self._engine.economy.has_income(entry.config.account)
+
+    def _enforce(self, job: _Job) -> None:
+        entry, charges, _, debits = job
+        reserve_uj = charges.bill.reserve_uj
+        # Reservations for model calls count, because most of each is refunded.
+        balance = self._ledger.statement(entry.pid).balance - entry.parked_credits - charges.owed_uj
+        left, room = balance + self._in_account(entry), refill_max(self._ledger, entry)
+        can_repay = (
+            self._has_income(entry)
+            and within_reservation(entry, 1) > 0
+            and (room is None or balance + room > 0)
+        )
+        charges.is_throttled = can_repay and charges.owed_uj > sum(debits)
+        if entry.pause_reserve_credits:
+            # Pause early enough that the readings still to come leave something for the pause.
+            early = min(2 * reserve_uj, (entry.local_uj + left) // COSTLY_SHUTDOWN_DIVISOR)
+            charges.is_throttled |= left <= max(early, entry.pause_reserve_credits)
+        if charges.cut_off is not None:
+            return
+        if left < 0 and not can_repay:
+            funds = "the rest of its funds while it was paused" if entry.is_paused else "its funds"
+            charges.cut_off = out_of_funds(f"its GPUs used up {funds}")
+        elif -left > DEBT_RESERVES_MAX * reserve_uj:
+            charges.cut_off = out_of_funds(
+                f"its GPUs used {format_energy(-left)} more than the power cap allowed; "
+                + self._power_advice(job)
+            )
+        elif can_repay:
+            charges.cut_off = _unreadable_status(job, None if room is None else balance + room)
+        else:
+            charges.cut_off = _unreadable_status(job, left)
+
+    def _power_advice(self, job: _Job) -> str:
+        if self._engine.economy.covers_gpus:
+            return "raise --power on the node that holds its account"
+        if self._engine.economy.net_mw >= job.charges.limit_mw:
+            return "raise --power or the account's income share"
+        watts = -(-((self._engine.config.power_mw or 0) + job.charges.limit_mw) // 1_000)
+        return f"pass `--power {watts}W` to `maxwell up` or `maxwell run`"

@@ -1,0 +1,31 @@
+"""`maxwell why` claims nothing about a job's run that its record does not show."""
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from maxwell.config import ProcessConfig
+from maxwell.engine.core.process_state import NODE_CRASH, ExitStatus, ProcessEntry
+from maxwell.observe.event_log_replay import ProcessHistory
+from maxwell.observe.exit_explanation import explain_record
+
+
+def explain(status, *, vm, **usage):
+    config = ProcessConfig(name="job", account="a", funds_uj=1, command=("true",), vm=vm)
+    entry = ProcessEntry(1, config, SimpleNamespace(digest="", admission_credits=0))
+    entry.exit_status = status
+    return explain_record(replace(entry.record(), **usage), ProcessHistory(name="job"))
+
+
+@pytest.mark.parametrize("vm", [False, True])
+@pytest.mark.parametrize("outcome", ["trapped", "bankrupt"])
+def test_failed_start_has_its_own_rule(outcome, vm):
+    why = explain(ExitStatus(outcome, "start_failed", "could not start: no port"), vm=vm)
+    assert "cannot be started" in why.rule
+    assert "did not run (could not start: no port)" in " ".join(why.what_happened)
+
+
+def test_cpu_time_that_a_power_failure_has_lost_is_not_shown_as_zero():
+    why = explain(NODE_CRASH, vm=True, energy_uj=10**6, died_ns=10**9)
+    assert "0.0 s of CPU time" not in " ".join(why.what_happened)
