@@ -24,6 +24,7 @@ from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import NodeError
 from maxwell.records.run_directory import RECORDS_DIR
 from maxwell.util.child_process import wait_or_kill
+from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,6 +35,8 @@ START_TIMEOUT_S: Final = 600
 STOP_TIMEOUT_S: Final = 30
 _POLL_INTERVAL_S: Final = 0.01
 _LOG_FILE: Final = "up.log"
+_REMOVE_SCRIPT: Final = 'sleep 1; rm -rf -- "$1"'
+"""Removes the state directory after the parent's death, once the node has stopped writing."""
 
 
 class LocalNode:
@@ -48,6 +51,7 @@ class LocalNode:
         self.records: Path | None = None
         self._child: subprocess.Popen[bytes] | None = None
         self._directory = Path()
+        self._watchdog: Watchdog | None = None
         self._sync: SyncNode | None = None
         self._async: AsyncNode | None = None
 
@@ -83,6 +87,7 @@ class LocalNode:
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         self._directory = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
+        self._watchdog = Watchdog(["/bin/sh", "-c", _REMOVE_SCRIPT, "sh", str(self._directory)])
         options = ["--state", str(self._directory), "--no-web-ui", *self._options]
         with (self._directory / _LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
@@ -117,6 +122,8 @@ class LocalNode:
             with suppress(OSError):  # `maxwell audit` reports an incomplete copy.
                 shutil.copytree(self._directory / RECORDS_DIR, self.records)
         shutil.rmtree(self._directory, ignore_errors=True)
+        if self._watchdog is not None:
+            self._watchdog.dismiss()
 
 
 def local_node(

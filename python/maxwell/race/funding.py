@@ -75,18 +75,7 @@ class RaceAccount:
 
     async def close(self) -> str | None:
         """Refunds the balance of the race's own account; returns a warning if that failed."""
-        problem = None
-        for _ in range(CLOSE_ATTEMPTS if self._is_open else 0):
-            try:
-                await self._node.close_account(self.name)
-            except NodeError as error:
-                problem = f"{error.message}; run `maxwell account close {self.name}` later"
-                if error.code != "MX2005":
-                    break
-                await asyncio.sleep(CLOSE_INTERVAL_S)
-            else:
-                return None
-        return problem
+        return await close_account(self._node, self.name) if self._is_open else None
 
     async def _status(self) -> Account:
         name, _, home = self.name.partition("@")
@@ -99,3 +88,21 @@ class RaceAccount:
             code="MX2002",
             hint=choices_hint(name, [account.name for account in accounts]),
         )
+
+
+async def close_account(node: AsyncNode, name: str) -> str | None:
+    """Refunds and closes an account, if it exists; returns a warning if that failed."""
+    problem = None
+    for _ in range(CLOSE_ATTEMPTS):
+        try:
+            await node.close_account(name)
+        except NodeError as error:
+            if error.code == "MX2002":
+                return None
+            problem = f"{error.message}; run `maxwell account close {name}` later"
+            if error.code != "MX2005":
+                break
+            await asyncio.sleep(CLOSE_INTERVAL_S)
+        else:
+            return None
+    return problem
