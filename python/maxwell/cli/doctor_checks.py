@@ -139,7 +139,7 @@ def check_rapl(host: HostPaths) -> Check:
         time.sleep(2 * STUCK_TIMEOUT_NS / 1e9)
         reading = source.read()
         detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
-        # Many virtual machines have counters that all stand still.
+        # In many virtual machines, no counter advances.
         is_absent = (
             reading.energy_uj is None
             and len(source.faults) == len(source.zones)

@@ -101,7 +101,7 @@ class _CardTrace:
     def _counter(self) -> _Verdict:
         samples = self._settled("load")
         if any(sample.counter_frozen for sample in samples):
-            return "failed", "the counter stood still under load, so bills integrate power instead"
+            return "failed", "the counter did not advance under load, so bills integrate power"
         if any(sample.source != "counter" for sample in samples):
             return "skipped", "the card has no energy counter, so bills integrate power instead"
         counted_uj = max(samples[-1].total_uj - samples[0].total_uj, 0)
