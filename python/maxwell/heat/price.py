@@ -5,7 +5,7 @@ With relative heat h = (T̂ − 45)/(T_trip − 45), the target is ln p* = 4 (ma
 heat h̄ and a constant.
 
 The first (barrier) term is absolute: if all nodes are hot, all prices rise and demand falls. The
-second (relative) term only redistributes work. `docs/design/heat.md` derives the gains.
+second (relative) term only redistributes work. `docs/design/heat.md` discusses stability.
 """
 
 from __future__ import annotations

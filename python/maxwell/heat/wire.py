@@ -34,6 +34,7 @@ class Kind(IntEnum):
     PING_REQUEST = 8
     ACK = 9
     WHO = 10
+    """A request for public keys: a list of u64 node IDs."""
     KEY = 11
     SHARE = 12
     """A push-sum share, used only by the simulator's comparison policy."""

@@ -56,10 +56,13 @@ class HeatReport(msgspec.Struct, kw_only=True):
     moves_per_process_min: float
     """Voluntary migrations per process per minute, after warm-up."""
     evacuations: int
+    """Forced migrations."""
     bounced: int
     refusals: int
     frozen_distress: int
+    """Processes paused by an evacuation."""
     frozen_price: int
+    """Processes paused for bidding below the price."""
     frozen_at_end: int
     value_kept_ratio: float
     """Value of the work done after the fault, relative to all processes at full speed."""
@@ -81,6 +84,7 @@ class HeatReport(msgspec.Struct, kw_only=True):
     entry_age_p99_s: float | None
     """99th percentile of the true age of the peer reports that nodes hold."""
     in_degree_min: int | None
+    """Smallest number of views that contain a given node."""
     in_degree_mean: float | None
     view_entries_max: int | None
     fan_and_cooling_j_per_work: float
