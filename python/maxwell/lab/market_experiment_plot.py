@@ -11,6 +11,7 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from maxwell.lab.market_experiment_report import format_figure
 from maxwell.observe.price_plot import COLOURS, GRID, STYLE
 
 if TYPE_CHECKING:
@@ -34,8 +35,11 @@ def figure_svg(finding: Finding) -> bytes:
         panels = figure.subplots(1, len(drawn), sharey=True, squeeze=False)[0]
         for place, (axes, number) in enumerate(zip(panels, drawn, strict=True)):
             values = [row.figures[number] or 0.0 for row in finding.rows]
-            bars = axes.barh(names, values, color=COLOURS[place % len(COLOURS)], height=0.6)
-            axes.bar_label(bars, [cells[number + 1] for cells in finding.cells()], padding=2)
+            errors = _error_bars(finding, number, values)
+            colour, form = COLOURS[place % len(COLOURS)], finding.columns[number].form
+            bars = axes.barh(names, values, xerr=errors, color=colour, height=0.6)
+            labels = [format_figure(row.figures[number], form) for row in finding.rows]
+            axes.bar_label(bars, labels, padding=2)
             axes.set_title(finding.columns[number].title)
             axes.margins(x=0.18)
             axes.grid(axis="x", color=GRID, linewidth=0.7)
@@ -44,3 +48,13 @@ def figure_svg(finding: Finding) -> bytes:
         buffer = BytesIO()
         figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
     return buffer.getvalue()
+
+
+def _error_bars(finding: Finding, column: int, values: list[float]) -> list[list[float]] | None:
+    """Returns the distances from the values to their lower bounds, and to their upper bounds."""
+    pairs = [(row.interval(column), value) for row, value in zip(finding.rows, values, strict=True)]
+    if not any(bounds for bounds, _ in pairs):
+        return None
+    return [
+        [abs(bounds[end] - value) if bounds else 0.0 for bounds, value in pairs] for end in (0, 1)
+    ]

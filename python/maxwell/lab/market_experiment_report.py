@@ -32,6 +32,11 @@ class Row(msgspec.Struct, frozen=True):
     name: str
     figures: tuple[float | None, ...]
     """Values in column order; None if not applicable."""
+    intervals: tuple[tuple[float, float] | None, ...] = ()
+    """The 95 % confidence interval of each value, if the experiment has any."""
+
+    def interval(self, column: int) -> tuple[float, float] | None:
+        return self.intervals[column] if self.intervals else None
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,8 +61,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
             (
                 row.name,
                 *(
-                    "–" if figure is None else format(figure, column.form)
-                    for column, figure in zip(self.columns, row.figures, strict=True)
+                    format_figure(row.figures[number], column.form, row.interval(number))
+                    for number, column in enumerate(self.columns)
                 ),
             )
             for row in self.rows
@@ -65,12 +70,18 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
     def to_json(self) -> dict[str, JsonValue]:
         """Returns the `--json` output, with values in the table's units."""
+        intervals: dict[str, JsonValue] = {
+            row.name: [None if bounds is None else [*bounds] for bounds in row.intervals]
+            for row in self.rows
+            if row.intervals
+        }
         return {
             "schema": SCHEMA,
             "version": self.version,
             "experiment": self.experiment,
             "columns": [column.json_title or column.title for column in self.columns],
             "rows": {row.name: list(row.figures) for row in self.rows},
+            **({"intervals": intervals} if intervals else {}),
             "says": list(self.json_says),
             "limits": list(self.json_limits),
         }
@@ -83,6 +94,20 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
         says = "".join(f"- {text}\n" for text in self.says)
         limits = "".join(f"- {text}\n" for text in self.limits)
         return f"{table}\n{says}\nLimits:\n\n{limits}"
+
+
+def format_figure(
+    value: float | None, form: str, interval: tuple[float, float] | None = None
+) -> str:
+    """Formats a value with its confidence interval.
+
+    >>> format_figure(2, ".1f", (1, 4))
+    '2.0 (1.0–4.0)'
+    """
+    if value is None:
+        return "–"
+    bounds = "" if interval is None else f" ({interval[0]:{form}}–{interval[1]:{form}})"
+    return f"{value:{form}}{bounds}"
 
 
 def mean(values: list[float]) -> float:

@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 import importlib.util
+import math
 import subprocess
 import sys
-import tempfile
-from contextlib import suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from random import Random
 from statistics import fmean, geometric_mean
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.client.temporary_node import LocalNode
-from maxwell.errors import LabError, NodeError
+from maxwell.errors import LabError
 from maxwell.lab import race_replay
-from maxwell.lab.market_experiment_report import Column, Finding, Row
+from maxwell.lab.confidence import half_width
+from maxwell.lab.market_experiment_report import Column, Finding, Row, format_figure
+from maxwell.lab.race_live import measure, pinned_workers
+from maxwell.lab.race_live_main import ENVIRONMENT, Plan, Side
 from maxwell.lab.race_replay import CORE_POWER_MW, Curve, Search, optuna_pruning
-from maxwell.race.api import run_race
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator, Sequence
-
-    from maxwell.client.sync import SyncNode
+    from collections.abc import Callable, Sequence
+    from concurrent.futures import Executor
 
 TASKS: Final = ("text", "regression", "routing")
 LIVE_TASK: Final = "text"
@@ -35,12 +35,11 @@ TARGET_RANK: Final = 3
 HEAVY_STARTUP_UJ: Final = 8_000_000
 HEAVY_MEMORY_BYTES: Final = 116 << 20
 """The measured start-up energy and memory of a scikit-learn program."""
-LIVE_BUDGET: Final = "100 kJ"
-_ENVIRONMENT: Final = {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
 
 MAXWELL: Final = "maxwell race"
 ASHA: Final = "Optuna ASHA"
 EQUAL: Final = "equal shares"
+SIDES: Final[dict[str, Side]] = {MAXWELL: "maxwell", ASHA: "optuna"}
 
 
 class Strategy(NamedTuple):
@@ -91,34 +90,35 @@ def compare(
     if importlib.util.find_spec("optuna") is None:
         raise LabError("this experiment requires Optuna", hint=f"run `{extra_command('lab')}`")
     draws: dict[str, list[list[Recording]]] = {task: [] for task in TASKS}
-    for seed in seeds:
-        for task in TASKS:
-            on_run(f"recording {task}", seed)
-            pool = [record(task, f"{seed}.{n}", steps) for n in range(configurations)]
-            count = max(TARGET_RANK, round(DRAWN_SHARE * configurations))
-            rng = Random(seed)  # noqa: S311 - reproducible orders
-            draws[task] += [rng.sample(pool, count) for _ in range(orders)]
-    joules = {
-        name: [geometric_mean(_replay(strategy, draw) for draw in draws[task]) for task in TASKS]
-        for name, strategy in STRATEGIES.items()
-    }
-    rows = [Row(name, tuple(values)) for name, values in joules.items()]
-    says = [_verdict(joules, EQUAL, 2), _verdict(joules, ASHA, 1)]
-    if live:
-        on_run("live comparison", seeds[0])
-        ours, theirs = map(geometric_mean, zip(*_live(draws[LIVE_TASK][:live]), strict=True))
-        for name, value in ((MAXWELL, ours), (ASHA, theirs)):
-            rows.append(
-                Row(f"live: {name}", tuple(value if t == LIVE_TASK else None for t in TASKS))
-            )
-        says.append(f"Live, in {live} orders, ASHA needed {theirs / ours:.2f} times the energy.")
+    count = max(TARGET_RANK, round(DRAWN_SHARE * configurations))
+    with pinned_workers() as workers:
+        for seed in seeds:
+            for task in TASKS:
+                on_run(f"recording {task}", seed)
+                names = [f"{seed}.{n}" for n in range(configurations)]
+                pool = list(workers.map(partial(record, task, steps=steps), names))
+                rng = Random(seed)  # noqa: S311 - reproducible orders
+                draws[task] += [rng.sample(pool, count) for _ in range(orders)]
+        on_run("replay", seeds[0])
+        joules = {
+            name: {task: list(workers.map(partial(_replay, name), draws[task])) for task in TASKS}
+            for name in STRATEGIES
+        }
+        rows = [_row(name, samples) for name, samples in joules.items()]
+        says = [_verdict(joules, EQUAL, 2), _verdict(joules, ASHA, 1)]
+        if live:
+            on_run("live comparison", seeds[0])
+            replayed = {name: joules[name][LIVE_TASK][:live] for name in SIDES}
+            live_rows, live_says = _live(workers, draws[LIVE_TASK][:live], replayed)
+            rows += live_rows
+            says += live_says
     curves = [recording.curve for task in TASKS for draw in draws[task] for recording in draw]
     startup_uj = fmean(curve.startup_uj for curve in curves)
     trial_uj = startup_uj + fmean(sum(curve.step_uj) for curve in curves)
     limits = (
         f"A complete trial costs {trial_uj / 1e6:.1f} J on average, of which start-up is "
         f"{100 * startup_uj / trial_uj:.1f} %. Joules are CPU time at 5 W, plus rent.",
-        "The replay switches trials instantly. A live trial overruns its turn by about 100 ms.",
+        "The replay switches trials instantly. A live trial runs until it is paused or killed.",
         "All orders of a task share the same recorded curves, and say nothing about other tasks.",
         "Configurations are drawn at random, and one trial runs at a time. Optuna's adaptive "
         "samplers are not used.",
@@ -137,9 +137,9 @@ def compare(
 def record(task: str, seed: str, steps: int) -> Recording:
     """Runs one configuration to completion, as a separate process."""
     script = Path(__file__).with_name("race_tasks.py")
-    argv = [sys.executable, "-I", str(script), task, seed, str(steps)]
+    argv = [sys.executable, "-I", "-u", str(script), task, seed, str(steps)]
     done = subprocess.run(  # noqa: S603 - runs Maxwell's own script
-        argv, env=_ENVIRONMENT, capture_output=True, text=True, check=False
+        argv, env=ENVIRONMENT, capture_output=True, text=True, check=False
     )
     if done.returncode:
         raise LabError(f"the {task} task failed: {done.stderr.strip()[-500:]}")
@@ -158,8 +158,9 @@ def _target(draw: Sequence[Recording]) -> float:
     return sorted(recording.curve.best for recording in draw)[TARGET_RANK - 1]
 
 
-def _replay(strategy: Strategy, draw: Sequence[Recording]) -> float:
+def _replay(name: str, draw: Sequence[Recording]) -> float:
     """Returns the joules that a strategy needs to reach the target."""
+    strategy = STRATEGIES[name]
     curves = [recording.curve for recording in draw]
     if strategy.is_heavy:
         curves = [
@@ -172,48 +173,75 @@ def _replay(strategy: Strategy, draw: Sequence[Recording]) -> float:
     return search.used_uj / 1e6
 
 
-def _verdict(joules: dict[str, list[float]], peer: str, target: int) -> str:
-    ratios = [theirs / ours for theirs, ours in zip(joules[peer], joules[MAXWELL], strict=True)]
+def geometric_interval(values: Sequence[float]) -> tuple[float, float] | None:
+    """Returns the 95 % confidence interval of the geometric mean; None for fewer than 2 values."""
+    if len(values) < 2:
+        return None
+    factor = math.exp(half_width([math.log(value) for value in values]))
+    return geometric_mean(values) / factor, geometric_mean(values) * factor
+
+
+def _row(name: str, joules: dict[str, list[float]]) -> Row:
+    """Summarizes the joules of each order, given by task."""
+    samples = [joules.get(task, []) for task in TASKS]
+    means = tuple(geometric_mean(values) if values else None for values in samples)
+    return Row(name, means, tuple(map(geometric_interval, samples)))
+
+
+def _verdict(joules: dict[str, dict[str, list[float]]], peer: str, target: int) -> str:
+    ratios = [geometric_mean(joules[peer][t]) / geometric_mean(joules[MAXWELL][t]) for t in TASKS]
     missed = [task for task, ratio in zip(TASKS, ratios, strict=True) if ratio < target]
     listed = ", ".join(f"{ratio:.2f}" for ratio in ratios)
     outcome = f"missed for {' and '.join(missed)}" if missed else "met for every task"
     return f"With {peer}, the tasks need {listed} times the energy. Target {target}: {outcome}."
 
 
-def _live(draws: Sequence[Sequence[Recording]]) -> Iterator[tuple[float, float]]:
-    """Yields the joules that one node billed for a real race, and for a real ASHA search."""
-    with tempfile.TemporaryDirectory() as directory:
-        config = Path(directory, "node.toml")
-        config.write_text(f'[node]\ncells = 1\ncore_power = "{CORE_POWER_MW} mW"\n')
-        with LocalNode([str(config), "--budget", "1 MJ"]) as node:
-            for draw in draws:
-                result = run_race(
-                    commands=[recording.argv for recording in draw],
-                    budget=LIVE_BUDGET,
-                    minimize=r"loss=(\S+)",
-                    target=_target(draw),
-                    node=node.address.socket,
-                    job={"env": _ENVIRONMENT},
-                )
-                if result.ending != "target":
-                    raise LabError(f"the live race ended without its target: {result.ending}")
-                yield result.energy_uj / 1e6, _live_asha(node, draw) / 1e6
+def _live(
+    workers: Executor, draws: Sequence[Sequence[Recording]], replayed: dict[str, list[float]]
+) -> tuple[list[Row], list[str]]:
+    """Runs each order under both tools; returns the rows and the conclusions."""
+    # These searches end at their first value. The first round fills caches.
+    shortest = [_plan(side, draws[0], sys.float_info.max) for side in SIDES.values()]
+    list(workers.map(measure, shortest))
+    fixed = list(workers.map(measure, shortest))
+    plans = [_plan(side, draw, _target(draw)) for draw in draws for side in SIDES.values()]
+    measured = list(workers.map(measure, plans))
+    costs = {name: measured[place :: len(SIDES)] for place, name in enumerate(SIDES)}
+    groups = {
+        "same orders replayed": replayed,
+        "live": {name: [cost.trials_uj / 1e6 for cost in costs[name]] for name in SIDES},
+        "live with own CPU": {
+            name: [(cost.trials_uj + cost.own_uj) / 1e6 for cost in costs[name]] for name in SIDES
+        },
+    }
+    rows = [
+        _row(f"{group}: {name}", {LIVE_TASK: joules[name]})
+        for group, joules in groups.items()
+        for name in SIDES
+    ]
+    ratios = {
+        group: [theirs / ours for theirs, ours in zip(joules[ASHA], joules[MAXWELL], strict=True)]
+        for group, joules in groups.items()
+    }
+    paired = "; ".join(
+        f"{format_figure(geometric_mean(values), '.2f', geometric_interval(values))} {group}"
+        for group, values in ratios.items()
+    )
+    says = [
+        f"Live, in {len(draws)} orders, ASHA needed {geometric_mean(ratios['live']):.2f} times "
+        "the energy.",
+        f"ASHA's energy divided by the race's, paired by order: {paired}.",
+    ]
+    says += [
+        f"Live, {name} reached {sum(cost.is_reached for cost in costs[name])} of {len(draws)} "
+        f"targets. Its own CPU time cost {fmean(cost.own_uj for cost in costs[name]) / 1e6:.1f} J "
+        f"per search, and {least.own_uj / 1e6:.1f} J in a search that ends at its first value."
+        for name, least in zip(SIDES, fixed, strict=True)
+    ]
+    return rows, says
 
 
-def _live_asha(node: SyncNode, draw: Sequence[Recording]) -> int:
-    """Runs an ASHA search on a node, killing pruned trials; returns the microjoules billed."""
-    billed_uj: list[int] = []
-
-    def run(trial: int) -> Generator[float]:
-        job = node.submit(draw[trial].argv, env=_ENVIRONMENT, funds="1 kJ", tty=True)
-        try:
-            yield from (float(line.partition("loss=")[2]) for line in job.logs() if "loss=" in line)
-        finally:
-            with suppress(NodeError):  # The trial has already exited.
-                job.kill()
-            billed_uj.append(job.wait().used_uj)
-
-    curves = [recording.curve for recording in draw]
-    if not race_replay.optuna_search("asha", curves, _target(draw), run):
-        raise LabError("the live ASHA search ended without its target")
-    return sum(billed_uj)
+def _plan(side: Side, draw: Sequence[Recording], target: float) -> Plan:
+    commands = [recording.argv for recording in draw]
+    memory_bytes = [recording.curve.memory_bytes for recording in draw]
+    return Plan(side, commands, memory_bytes, len(draw[0].curve.values), target)

@@ -165,8 +165,8 @@ def race(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys
     """Compare `maxwell race` with Optuna's pruners.
 
     Records the learning curves of three tasks on this machine, and measures the energy that each
-    strategy needs to match the third-best configuration, including start-up and rent. Requires the
-    `lab` extra. Takes about eight minutes.
+    strategy needs to match the third-best configuration, including start-up and rent. Live runs
+    also count each tool's own CPU time. Requires the `lab` extra. Takes about eight minutes.
     """
     from maxwell.lab.race_comparison import compare
 
