@@ -341,8 +341,8 @@ lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figu
 	@$(DOCGEN)
 
 .PHONY: lab-race
-lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, eight minutes.
-	$(BIN)/maxwell lab race --out docs/experiments/race
+lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, ten minutes.
+	$(BIN)/maxwell lab race --live 20 --out docs/experiments/race
 	@$(DOCGEN)
 
 .PHONY: lab-heat

@@ -4,7 +4,7 @@ import pytest
 
 from conformance.deployment import output_of
 from maxwell.lab import race_replay
-from maxwell.lab.race_comparison import STRATEGIES
+from maxwell.lab.race_comparison import SIDES, STRATEGIES, geometric_interval
 from maxwell.lab.race_replay import Curve, Search
 
 JOULE = 1_000_000
@@ -29,11 +29,23 @@ def test_every_strategy_finds_a_winner_that_starts_badly(name):
     assert search.is_reached
 
 
+def test_interval_matches_a_table_of_students_t():
+    # The decimal logarithms have mean 1 and standard deviation 1, and t(2) is 4.303.
+    factor = 10 ** (4.303 / 3**0.5)
+    assert geometric_interval([1, 10, 100]) == pytest.approx((10 / factor, 10 * factor))
+    assert geometric_interval([1]) is None
+
+
 @pytest.mark.extended
 def test_experiment_reports_replayed_and_live_results(tmp_path):
     options = ("--configurations", 3, "--steps", 4, "--orders", 2, "--live", 1)
-    rows = json.loads(output_of("lab", "race", *options, "--json", "--out", tmp_path))["rows"]
+    result = json.loads(output_of("lab", "race", *options, "--json", "--out", tmp_path))
+    rows = result["rows"]
     assert all(joules > 0 for name in STRATEGIES for joules in rows[name])
-    assert rows["live: maxwell race"][0] > 0
-    assert rows["live: Optuna ASHA"][0] > 0
+    for name in SIDES:
+        assert rows[f"live with own CPU: {name}"][0] > rows[f"live: {name}"][0] > 0
+        assert rows[f"same orders replayed: {name}"][0] > 0
+        low, high = result["intervals"][name][0]
+        assert low <= rows[name][0] <= high
+        assert any(f"{name} reached 1 of 1 targets" in line for line in result["says"])
     assert (tmp_path / "figure.svg").exists()
