@@ -342,7 +342,7 @@ lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figu
 
 .PHONY: lab-race
 lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, ten minutes.
-	$(BIN)/maxwell lab race --live 20 --out docs/experiments/race
+	$(BIN)/maxwell lab race --steps 54 --live 20 --out docs/experiments/race
 	@$(DOCGEN)
 
 .PHONY: lab-heat
