@@ -1,5 +1,8 @@
 """A stopped node makes lookups and reports incomplete until it returns or is removed."""
 
+import signal
+from concurrent.futures import ThreadPoolExecutor, wait
+
 import pytest
 
 from cluster.nodes import cluster
@@ -66,3 +69,26 @@ def test_removed_node_is_ignored_until_it_rejoins(tmp_path):
         await_true("c is listed", lambda: "c" in a.nodes())
         await_true("c holds the grant", lambda: holders(a) == ["c"])
         assert a.client.revoke_grant(grant.id).node == "c"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["revocation", "limit"])
+def test_change_waits_until_a_rejoining_node_has_its_accounts_back(tmp_path, change):
+    with cluster(tmp_path, "a", "b") as (a, b), ThreadPoolExecutor() as pool:
+        grant = b.client.make_grant(NewGrant(energy="1 J")).grant
+        stop(b, a)
+        assert cli("node", "rm", "b", "--node", str(a.state), cwd=tmp_path).code == 0
+        await_true("a holds the grant", a.client.grants)
+        a.signal_all(signal.SIGSTOP)
+        try:
+            b.start()
+            b.await_joined()
+            await_true("b has a lease", b.has_lease)
+            if change == "revocation":
+                request = pool.submit(b.client.revoke_grant, grant.id)
+            else:
+                request = pool.submit(b.client.limit_account, "default", "1 USD/day")
+            wait([request], timeout=1)
+        finally:
+            a.signal_all(signal.SIGCONT)
+        assert request.result().node == "b"

@@ -62,6 +62,8 @@ class LedgerReplicator:
         self._is_changed = False
         self._rebalanced_s = 0.0
         self._final: Ledgers | None = None
+        self._failure = ""
+        """The error of the latest attempt to replicate, if it failed."""
         self._storage_error: MaxwellError | None = None
         """Set while this node's disk or JetStream is full, which fails requests at once."""
         engine.on_ledger_change = self._on_change
@@ -91,6 +93,10 @@ class LedgerReplicator:
             and self._reconciler.has_lease(self._now_ms())
         )
 
+    @property
+    def _is_offline(self) -> bool:
+        return bool(self._failure) or not self._reconciler.has_lease(self._now_ms())
+
     def _on_change(self, change: LedgerChanged) -> None:
         self._is_changed, self._final = True, change.final
 
@@ -111,12 +117,11 @@ class LedgerReplicator:
         self._progress = asyncio.Event()
 
     async def _loop(self) -> None:
-        logged = ""
         while not self._engine.ended.is_set():
             self._wakeup.clear()
             try:
                 await self._step()
-                logged, self._storage_error = "", None
+                self._failure, self._storage_error = "", None
             except (NatsError, TimeoutError, MaxwellError) as error:
                 if self._engine.ended.is_set():
                     break
@@ -124,8 +129,8 @@ class LedgerReplicator:
                 if isinstance(error, MaxwellError) and error.code == "MX2007":
                     self._storage_error = error
                 self._is_changed = True
-                if logged != repr(error):
-                    logged = repr(error)
+                if self._failure != repr(error):
+                    self._failure = repr(error)
                     log(f"failed to replicate the ledger: {str(error) or 'timeout'}; retrying")
                 await asyncio.sleep(INTERVAL_S)
             self._advertise()
@@ -174,8 +179,11 @@ class LedgerReplicator:
         """
         if not self._holdings.held:  # The new context drops the caller's grant.
             await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
-        # A revocation or a limit takes effect here even without NATS.
-        if self._is_enabled and not isinstance(operation, messages.Revoke | messages.LimitAccount):
+        if self._is_enabled and isinstance(operation, messages.Revoke | messages.LimitAccount):
+            # These take effect here even without NATS, but wait for a ledger that is returning.
+            with suppress(NodeError):
+                await self._wait(lambda: self._is_verified or self._is_offline, _OFFLINE)
+        elif self._is_enabled:
             await self._wait(lambda: self._is_verified, _refusal(operation))
         losses = self._holdings.losses
         yield
