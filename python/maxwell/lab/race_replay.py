@@ -1,6 +1,6 @@
 """Replays recorded learning curves under Maxwell's race policy and under its peers.
 
-Every trial is one process: it pays its start-up once, and rent while it exists. Rent follows the
+Every trial is one process: it pays for each start-up, and rent while it exists. Rent follows the
 wall clock of a single core.
 """
 
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import math
 from contextlib import closing
+from statistics import median
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.race.config import RESIDENT_DEFAULT
 from maxwell.race.policy import Policy
 from maxwell.race.progress import Progress
 from maxwell.rent import rent_per_second
@@ -42,7 +44,8 @@ class Curve(NamedTuple):
 class Search:
     """Runs steps of recorded curves and totals their energy until one reaches `target`.
 
-    With `is_one_process`, all trials share one interpreter, which pays start-up only once.
+    With `is_one_process`, all trials share one interpreter, which pays start-up only once. A
+    target of minus infinity stands for none.
     """
 
     def __init__(
@@ -51,6 +54,7 @@ class Search:
         self.curves = curves
         self.steps = [0] * len(curves)
         self.used_uj = 0
+        self.best = math.inf
         self.is_reached = False
         self.target = target
         self._is_one_process = is_one_process
@@ -67,8 +71,13 @@ class Search:
         self.steps[trial] += 1
         if self.is_done(trial):
             self.stop(trial)
+        self.best = min(self.best, curve.values[step])
         self.is_reached |= curve.values[step] <= self.target
         return cpu_uj, curve.values[step]
+
+    @property
+    def resident(self) -> int:
+        return len(self._rent_per_s)
 
     def is_done(self, trial: int) -> bool:
         return self.steps[trial] == len(self.curves[trial].values)
@@ -86,15 +95,39 @@ class Search:
             self.stop(trial)
 
 
-def maxwell_race(search: Search) -> None:
+def maxwell_race(
+    search: Search,
+    *,
+    may_pause: bool = True,
+    may_restart: bool = True,
+    budget_uj: int | None = None,
+) -> None:
+    """Replays the turns, stops and restarts of a race with one slot."""
     trials = [Progress() for _ in search.curves]
-    policy = Policy(trials, step_uj=STEP_UJ)
-    while not search.is_reached and (turn := policy.next_turn()):
+    policy = Policy(
+        trials,
+        step_uj=STEP_UJ,
+        budget_uj=budget_uj,
+        target=search.target if math.isfinite(search.target) else None,
+        may_pause=may_pause,
+        may_restart=may_restart,
+    )
+    rent_uj_per_s = median(rent_per_second(curve.memory_bytes) for curve in search.curves)
+    policy.update_costs(rent_ratio=rent_uj_per_s / (CORE_POWER_MW * 1_000))
+    places = RESIDENT_DEFAULT if may_pause else 1
+    while not search.is_reached and (budget_uj is None or search.used_uj < budget_uj):
+        for stop in policy.stops(is_full=search.resident >= places):
+            search.stop(stop.trial)
+        turn = policy.next_turn(may_start=search.resident < places)
+        if turn is None:
+            return
+        if turn.restarts:
+            search.steps[turn.trial] = 0
         progress = trials[turn.trial]
         while not (search.is_reached or turn.is_over(progress)):
             cpu_uj, value = search.step(turn.trial)
             policy.record(turn, cpu_uj, [value])
-            progress.is_done = search.is_done(turn.trial)
+            progress.is_done = progress.has_finished = search.is_done(turn.trial)
 
 
 def sequential(search: Search) -> None:
