@@ -147,6 +147,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The node that runs the process; set only in a cluster."""
     used_uj: int = 0
     """Energy counted against `energy_max`: all charges and model calls, across restarts."""
+    rent_credits: int = 0
+    """The part of `paid_credits` that paid for memory."""
     models: tuple[ModelBill, ...] = ()
     """Usage and cost of the process's model API calls, across restarts."""
     spend_max_microusd: int | None = None

@@ -55,6 +55,8 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     if records is not None:
         try:
             audit_records(records, audit, key=key, since=since)
+            if directory.race.is_file():
+                _audit_resumed_runs(directory, audit, key)
         except BadReceipt as error:
             audit.violation = Violation(error.code, error.message)
         return audit
@@ -74,6 +76,20 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     except BadReceipt as error:
         audit.violation = Violation(error.code, error.message)
     return audit
+
+
+def _audit_resumed_runs(directory: RunDirectory, audit: Audit, key: bytes | None) -> None:
+    """Checks the records that a local race added each time it was resumed."""
+    for expected, (number, records) in enumerate(list(directory.race_records().items())[1:], 2):
+        if number != expected or find_records(records) is None:
+            raise BadReceipt(f"the records of the race's run {expected} are missing", code="MX1608")
+        later = Audit(folder=str(records), pinned=audit.pinned)
+        try:
+            audit_records(records, later, key=key, since=None)
+        except BadReceipt as error:
+            raise BadReceipt(f"{records.name}: {error.message}", code=error.code) from error
+        audit.checks += [Check(c.name, f"{records.name}: {c.detail}") for c in later.checks]
+        audit.warnings += later.warnings
 
 
 def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> None:

@@ -6,8 +6,10 @@ Runs `maxwell up` with a temporary state directory, in a child that exits when i
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -17,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.node_address import Address
-from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
+from maxwell.api.state_dir import LOCK_FILE, SOCKET_FILE, read_connection_info
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
@@ -27,7 +29,7 @@ from maxwell.util.child_process import wait_or_kill
 from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 MAIN_MODULE: Final = "maxwell.cli.local_node_main"
 START_TIMEOUT_S: Final = 600
@@ -35,18 +37,30 @@ START_TIMEOUT_S: Final = 600
 STOP_TIMEOUT_S: Final = 30
 _POLL_INTERVAL_S: Final = 0.01
 _LOG_FILE: Final = "up.log"
-_REMOVE_SCRIPT: Final = 'sleep 1; rm -rf -- "$1"'
+_REMOVE_SCRIPT: Final = (
+    'state=$1; shift; [ $# = 0 ] && sleep 1 || "$@" "$state"; rm -rf -- "$state"'
+)
 """Removes the state directory after the parent's death, once the node has stopped writing."""
 
 
 class LocalNode:
     """A sync and async context manager that runs `maxwell up` with the given options.
 
+    Args:
+        options: the options of `maxwell up`.
+        rescue: a command that runs if this process dies, with the state directory as its last
+            argument. The node lives until the command exits or calls `stop_orphan`.
+        rescue_fds: descriptors that stay open until then.
+
     Attributes:
         records: a new directory that receives a copy of the node's audit log after it stops.
     """
 
-    def __init__(self, options: list[str]) -> None:
+    def __init__(
+        self, options: list[str], rescue: Sequence[str] = (), rescue_fds: Sequence[int] = ()
+    ) -> None:
+        self._rescue = rescue
+        self._rescue_fds = rescue_fds
         self._options = options
         self.records: Path | None = None
         self._child: subprocess.Popen[bytes] | None = None
@@ -87,12 +101,16 @@ class LocalNode:
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         self._directory = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
-        self._watchdog = Watchdog(["/bin/sh", "-c", _REMOVE_SCRIPT, "sh", str(self._directory)])
+        script = ["/bin/sh", "-c", _REMOVE_SCRIPT, "sh", str(self._directory), *self._rescue]
+        reader, writer = os.pipe()  # The watchdog keeps the only writer.
+        with open(writer, "wb"):
+            self._watchdog = Watchdog(script, child_environment(), [writer, *self._rescue_fds])
+        owner = "-" if self._rescue else str(os.getpid())
         options = ["--state", str(self._directory), "--no-web-ui", *self._options]
-        with (self._directory / _LOG_FILE).open("wb") as log:
+        with open(reader, "rb") as pipe, (self._directory / _LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
-                [sys.executable, "-P", "-m", MAIN_MODULE, str(os.getpid()), *options],
-                stdin=subprocess.DEVNULL,
+                [sys.executable, "-P", "-m", MAIN_MODULE, owner, *options],
+                stdin=pipe if self._rescue else subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
                 env=child_environment(),
@@ -118,12 +136,32 @@ class LocalNode:
             return
         child.terminate()
         wait_or_kill(child, STOP_TIMEOUT_S)
-        if self.records is not None:
-            with suppress(OSError):  # `maxwell audit` reports an incomplete copy.
-                shutil.copytree(self._directory / RECORDS_DIR, self.records)
+        _copy_records(self._directory, self.records)
         shutil.rmtree(self._directory, ignore_errors=True)
         if self._watchdog is not None:
             self._watchdog.dismiss()
+
+
+def stop_orphan(state: Path, records: Path | None) -> None:
+    """Stops the temporary node of a dead process, and copies its audit log to `records`."""
+    deadline_s = time.monotonic() + STOP_TIMEOUT_S
+    is_signalled = False
+    with suppress(OSError), (state / LOCK_FILE).open("rb") as lock:
+        while time.monotonic() < deadline_s:
+            with suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            if not is_signalled and (info := read_connection_info(state)):
+                os.kill(info.pid, signal.SIGTERM)
+                is_signalled = True
+            time.sleep(_POLL_INTERVAL_S)
+    _copy_records(state, records)
+
+
+def _copy_records(state: Path, records: Path | None) -> None:
+    if records is not None:
+        with suppress(OSError):  # `maxwell audit` reports an incomplete copy.
+            shutil.copytree(state / RECORDS_DIR, records, dirs_exist_ok=True)
 
 
 def local_node(

@@ -16,6 +16,8 @@ import msgspec
 from maxwell.records.run_directory import CSV_COLUMNS
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
@@ -25,10 +27,17 @@ def processes_csv(record: RunRecord) -> bytes:
     """Returns the contents of `processes.csv`, encoded as UTF-8 with a BOM."""
     rows = [_row(process) for process in record.processes]
     names = dict.fromkeys((*CSV_COLUMNS, *(name for row in rows for name in row)))
+    return spreadsheet_csv(names, (map(row.get, names) for row in rows))
+
+
+def spreadsheet_csv(columns: Iterable[str], rows: Iterable[Iterable[object]]) -> bytes:
+    """Encodes a table without formulas. The BOM makes spreadsheets read it as UTF-8."""
     buffer = io.StringIO(newline="")
-    writer = csv.DictWriter(buffer, names, restval="")
-    writer.writeheader()
-    writer.writerows(rows)
+    writer = csv.writer(buffer)
+    writer.writerow(columns)
+    writer.writerows(
+        [escape_formula(cell) if isinstance(cell, str) else cell for cell in row] for row in rows
+    )
     return buffer.getvalue().encode("utf-8-sig")
 
 
@@ -42,7 +51,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     if process.gpu is not None:
         plain["gpu_uj"] = process.gpu_uj
     return {
-        name: escape_formula(value) if isinstance(value, str) else value
+        name: value
         for name, value in plain.items()
         if value is None or isinstance(value, str | int | float)
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 from concurrent.futures import ThreadPoolExecutor
@@ -20,15 +21,20 @@ from maxwell.client.aio import connect
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.executor.program_check import check_program
-from maxwell.race.config import race_config
+from maxwell.observe.number_format import joules
+from maxwell.race.cleanup import clean_up_after, watch_race
+from maxwell.race.config import BUDGET_UJ_MIN, race_config
 from maxwell.race.controller import RaceController
+from maxwell.race.footprint import Footprint
 from maxwell.race.funding import RaceAccount
 from maxwell.race.grid import race_error
-from maxwell.race.plot import race_svg
+from maxwell.race.recovery import recover, recovery_lock, rescue_command
+from maxwell.race.result import RaceResult
+from maxwell.race.resume import History, plan_resume
+from maxwell.race.store import RaceStore, SavedRace
 from maxwell.records.output_file_writer import OutputFiles
-from maxwell.records.run_directory import RunDirectory
+from maxwell.records.run_directory import RECORDS_DIR, RunDirectory
 from maxwell.units import format_energy
-from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -36,9 +42,11 @@ if TYPE_CHECKING:
 
     from maxwell.client.aio import AsyncNode
     from maxwell.race.config import RaceConfig, RaceOptions
-    from maxwell.race.result import RaceResult
 
 LOCAL_PREFIX: Final = "trial"
+RESUME_UJ_MIN: Final = 10_000_000
+"""A remainder below this, or below a tenth of a small budget, restarts no trial."""
+_log: Final = logging.getLogger(__name__)
 
 
 class _ClusterNode(msgspec.Struct):
@@ -132,28 +140,55 @@ class Race:
         if self._controller is not None:
             self._controller.end("interrupted")
 
+    def check_directory(self, out: Path | None) -> None:
+        """Raises `ConfigError` (MX1070) if the race needs a directory and has none."""
+        if self._config.resume and out is None:
+            raise race_error("--resume requires --out", "name the directory of the race to resume")
+
     async def run(
-        self, run_dir: RunDirectory | None, on_update: Callable[[RaceResult], None] | None
+        self,
+        run_dir: RunDirectory | None,
+        on_update: Callable[[RaceResult], None] | None,
+        on_notice: Callable[[str], None] = _log.warning,
     ) -> RaceResult:
         """Runs the race. The result so far is saved even if an error ends the race."""
-        config = self._config
+        self.check_directory(run_dir and run_dir.path)
         unique = f"race-{secrets.token_hex(3)}"
         async with AsyncExitStack() as stack:
+            locks: list[int] = []
             if run_dir is not None:
                 stack.enter_context(run_dir)
-            temporary = LocalNode(["--budget", format_energy(config.budget_uj, exact=True)])
-            node = await stack.enter_async_context(self._client or temporary)
-            budget_uj = None if config.account else config.budget_uj
-            account = RaceAccount(node, config.account or unique, budget_uj)
+                locks.append(await stack.enter_async_context(recovery_lock(run_dir)))
+            node = self._client and await stack.enter_async_context(self._client)
+            saved = run_dir and await self._earlier_race(run_dir, on_notice)
+            config, history = (
+                plan_resume(self._config, saved) if saved else (self._config, History({}))
+            )
+            funds_uj = max(BUDGET_UJ_MIN, config.budget_uj - history.used_uj)
+            records = run_dir and (run_dir.next_records() if saved else run_dir.path / RECORDS_DIR)
+            temporary = LocalNode(
+                ["--budget", format_energy(funds_uj, exact=True)],
+                rescue_command(unique, records) if records else (),
+                locks,
+            )
+            node = node or await stack.enter_async_context(temporary)
+            footprint = Footprint(
+                account=config.account or unique,
+                owns_account=not config.account,
+                prefix=config.name or (unique if self._client else LOCAL_PREFIX),
+                number_max=max(spec.number for spec in config.trials),
+            )
+            if self._client is not None:
+                await stack.enter_async_context(watch_race(node, footprint))
+            account = RaceAccount(node, footprint.account, None if config.account else funds_uj)
             sizes = await _node_sizes(node, config)
             config = _fit_to_gpus(config, sizes)
-            slots = config.parallel or _count_slots(config, sizes)
-            outputs = None if run_dir is None else OutputFiles(run_dir)
+            outputs = run_dir and OutputFiles(run_dir)
+            store = run_dir and RaceStore(run_dir, saved)
 
             def publish(result: RaceResult) -> None:
-                if run_dir is not None:
-                    with suppress(OSError):  # The final write reports a persistent failure.
-                        write_file(run_dir.race, result.to_json())
+                if store is not None:
+                    store.save_if_due(msgspec.structs.replace(result, footprint=footprint))
                 if on_update is not None:
                     on_update(result)
 
@@ -161,10 +196,12 @@ class Race:
                 config,
                 node,
                 account,
-                prefix=config.name or (unique if self._client else LOCAL_PREFIX),
-                slots=slots,
+                prefix=footprint.prefix,
+                slots=config.parallel or _count_slots(config, sizes),
                 outputs=outputs,
                 on_update=publish,
+                history=history,
+                store=store,
             )
             if config.resident < min(self._config.resident, len(config.trials)):
                 controller.warn(
@@ -172,31 +209,78 @@ class Race:
                     f"--gpus: the cards hold only {config.resident} of {len(config.trials)} trials "
                     "at once, so a later trial starts only when another exits or is stopped",
                 )
+            if saved is not None:
+                _announce_resume(controller, config, history, on_notice)
             if self._is_interrupted:
                 controller.end("interrupted")
             await account.open()
             try:
-                if run_dir is not None:
-                    run_dir.clear(has_events=False)
-                    temporary.records = run_dir.records
+                if run_dir is not None and saved is None:
+                    _replace_run(run_dir, on_notice)
+                temporary.records = records
                 await controller.run()
             finally:
                 if problem := await account.close():
                     controller.warn("account", problem)
-                if run_dir is not None and outputs is not None:
+                if store is not None and outputs is not None:
                     outputs.close()
-                    _save(controller, run_dir)
-        return controller.result()
+                    _export(controller, store, footprint)
+        return msgspec.structs.replace(controller.result(), footprint=footprint)
+
+    async def _earlier_race(
+        self, run_dir: RunDirectory, on_notice: Callable[[str], None]
+    ) -> SavedRace | None:
+        """Cleans up after the directory's race, and returns it if it is to be resumed."""
+        if not self._config.resume:
+            with suppress(ConfigError):  # There is no race, or it is unreadable.
+                earlier = RaceResult.load(run_dir.race)
+                if self._client and earlier.footprint and earlier.ending is None:
+                    await clean_up_after(self._client, earlier.footprint)
+            return None
+        if not run_dir.earlier_run_ns() and not run_dir.journal.exists():
+            on_notice(f"{run_dir.path} has no race to resume; starting a new one")
+            return None
+        if not run_dir.race.exists():
+            raise race_error(f"cannot resume {run_dir.path}: the run is not a race")
+        saved = SavedRace(run_dir)
+        is_open = any(trial.open_attempt for trial in saved.trials.values())
+        if self._client is not None and (is_open or saved.result.ending is None):
+            plan_resume(self._config, saved)  # Rejects another race before anything is written.
+            if problem := await recover(self._client, saved):
+                on_notice(problem)
+        return saved
 
 
-def _save(controller: RaceController, run_dir: RunDirectory) -> None:
-    result = controller.result()
+def _announce_resume(
+    controller: RaceController,
+    config: RaceConfig,
+    history: History,
+    on_notice: Callable[[str], None],
+) -> None:
+    """Says what is left to do, and ends the race if nothing can be done."""
+    kept, total = len(history.kept), len(config.trials)
+    on_notice(
+        f"resuming after {joules(history.used_uj)}; trials: {kept:,} kept, "
+        f"{len(history.trials) - kept:,} to restart, {total - len(history.trials):,} not started"
+    )
+    if kept == total:
+        controller.end("finished")
+    elif config.budget_uj - history.used_uj < min(config.budget_uj // 10, RESUME_UJ_MIN):
+        controller.end("budget")
+        controller.warn("budget", "--budget includes the energy already used; raise it to continue")
+
+
+def _replace_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> None:
+    if run_dir.race.exists():
+        on_notice(f"replacing the race in {run_dir.path}; --resume continues a race instead")
+    run_dir.clear(has_events=False)
+
+
+def _export(controller: RaceController, store: RaceStore, footprint: Footprint) -> None:
     try:
-        write_file(run_dir.race, result.to_json())
-        if result.improvements:
-            write_file(run_dir.race_plot, race_svg(result))
+        store.export(msgspec.structs.replace(controller.result(), footprint=footprint))
     except OSError as error:
-        controller.warn("save", f"failed to write to {run_dir.path}: {error.strerror}")
+        controller.warn("save", f"failed to write to {store.directory.path}: {error.strerror}")
 
 
 async def _node_sizes(node: AsyncNode, config: RaceConfig) -> list[_ClusterNode]:

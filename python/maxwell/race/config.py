@@ -6,11 +6,12 @@ import math
 import os
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import TYPE_CHECKING, Final, TypedDict, get_args
 
 from maxwell.config.job_rules import requests_vm
 from maxwell.race.grid import expand, race_error
 from maxwell.race.metric import compile_pattern
+from maxwell.race.result import RankBy
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
 if TYPE_CHECKING:
@@ -65,6 +66,10 @@ class RaceOptions(TypedDict, total=False):
     """The prefix of the trials' names."""
     account: str | None
     """An existing account that pays. By default, the race opens an account from `default`."""
+    resume: bool
+    """Whether to continue the race in `out`. The budget includes what that race has used."""
+    rank_by: RankBy | None
+    """Ranks trials by their `best` value (the default), their `last`, or a recent `median`."""
     job: Terms
     """Options for each trial, such as `cwd`, `env`, `confine`, `carry`, `cores` or `energy_max`."""
 
@@ -89,6 +94,8 @@ class RaceConfig:
     trial_spend_max_microusd: int | None
     name: str | None
     account: str | None
+    resume: bool
+    rank_by: RankBy
     job: Terms
 
 
@@ -144,8 +151,11 @@ def race_config(
         trial_spend_max_microusd=_spend_share(options.get("spend_max"), len(trials)),
         name=options.get("name"),
         account=options.get("account"),
+        resume=bool(options.get("resume")),
+        rank_by=options.get("rank_by") or "best",
         job=job,
     )
+    _require(config.rank_by in get_args(RankBy), "--rank-by: expected best, last or median")
     _require(config.warm_up_uj > 0, "--warm-up must be positive")
     _require(config.duration_ns != 0, "--timeout must be positive")
     return config

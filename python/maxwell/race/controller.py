@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from maxwell.race.funding import RaceAccount
     from maxwell.race.policy import Turn
     from maxwell.race.result import Ending, RaceResult
+    from maxwell.race.resume import History
+    from maxwell.race.store import RaceStore
     from maxwell.records.output_file_writer import OutputFiles
 
 SURVEY_INTERVAL_S: Final = 0.5
@@ -51,6 +53,8 @@ class RaceController:
         slots: the maximum number of trials that run at once.
         outputs: stores the trials' output.
         on_update: receives the state of the race twice a second.
+        history: the results of earlier runs.
+        store: saves attempts and values as they happen.
     """
 
     def __init__(
@@ -63,6 +67,8 @@ class RaceController:
         slots: int,
         outputs: OutputFiles | None,
         on_update: Callable[[RaceResult], None],
+        history: History | None = None,
+        store: RaceStore | None = None,
     ) -> None:
         self._config = config
         self._node = node
@@ -77,7 +83,7 @@ class RaceController:
         context = TrialContext(config, node, account.name, self._funds_uj, outputs)
         self._trials = [Trial(f"{prefix}-{spec.number}", spec, context) for spec in config.trials]
         self._policy = Policy([trial.progress for trial in self._trials], step_uj=self._step_uj)
-        self._state = RaceState(config, self._trials, self._policy)
+        self._state = RaceState(config, self._trials, self._policy, history, store)
         self._turns: dict[int, asyncio.Task[None]] = {}
         self._short_surveys = 0
         self._is_out_of_funds = False
@@ -103,6 +109,7 @@ class RaceController:
         finally:
             self.end("interrupted")
             await RaceShutdown(self._config, self._state, self._is_exhausted).run(self._turns)
+            self._state.finish()
 
     def end(self, ending: Ending) -> None:
         """Ends the race at the next opportunity. The first ending wins."""
@@ -137,6 +144,7 @@ class RaceController:
         completed = [number for number, task in self._turns.items() if task.done()]
         for number in completed:
             self._turns.pop(number).result()
+        self._state.settle()
         if self._state.ending is not None:
             return
         await self._give_up()
@@ -172,6 +180,7 @@ class RaceController:
     def _begin(self, turn: Turn) -> None:
         trial = self._trials[turn.trial]
         trial.turn = turn
+        self._state.begin(trial)
         self._turns[turn.trial] = asyncio.create_task(self._run_turn(trial, turn))
 
     async def _run_turn(self, trial: Trial, turn: Turn) -> None:

@@ -36,6 +36,40 @@ class TrialSpec(NamedTuple):
     env: dict[str, str]
     judge: str | None
     """The shell command that scores the trial."""
+    template: Template
+
+
+class Template(NamedTuple):
+    """A trial with placeholders."""
+
+    command: str | Sequence[str]
+    directory: str | None
+    env: Mapping[str, str]
+    judge: str | None
+
+    @property
+    def uses_index(self) -> bool:
+        """Whether the command or the directory depends on the trial's number."""
+        return f"{{{INDEX}}}" in f"{self.command} {self.directory}"
+
+    def fill(self, number: int, parameters: dict[str, str]) -> TrialSpec:
+        values = {INDEX: str(number), **parameters}
+        if isinstance(self.command, str):
+            line = _fill(self.command, values, shlex.quote)
+            argv = ("sh", "-c", line)
+        else:
+            argv = tuple(_fill(word, values) for word in self.command)
+            line = shlex.join(argv)
+        return TrialSpec(
+            number=number,
+            argv=argv,
+            command=line,
+            parameters=parameters,
+            directory=self.directory and _fill(self.directory, values),
+            env={name: _fill(text, values) for name, text in self.env.items()},
+            judge=self.judge and _fill(self.judge, values, shlex.quote),
+            template=self,
+        )
 
 
 def parse_vary(texts: Iterable[str]) -> dict[str, list[str]]:
@@ -118,28 +152,11 @@ def expand(
             f"the race would have {count:,} trials, but the limit is {TRIALS_MAX:,}",
             "vary fewer values",
         )
-    specs: list[TrialSpec] = []
-    for number, (command, row) in enumerate(product(commands, product(*axes.values())), 1):
-        parameters = dict(zip(axes, row, strict=True))
-        values = {INDEX: str(number), **parameters}
-        if isinstance(command, str):
-            line = _fill(command, values, shlex.quote)
-            argv = ("sh", "-c", line)
-        else:
-            argv = tuple(_fill(word, values) for word in command)
-            line = shlex.join(argv)
-        specs.append(
-            TrialSpec(
-                number=number,
-                argv=argv,
-                command=line,
-                parameters=parameters,
-                directory=directory and _fill(directory, values),
-                env={name: _fill(text, values) for name, text in env.items()},
-                judge=judge and _fill(judge, values, shlex.quote),
-            )
-        )
-    return specs
+    rows = product((Template(c, directory, env, judge) for c in commands), product(*axes.values()))
+    return [
+        template.fill(number, dict(zip(axes, row, strict=True)))
+        for number, (template, row) in enumerate(rows, 1)
+    ]
 
 
 def _read_axes(vary: Mapping[str, Iterable[object]], used: set[str]) -> dict[str, list[str]]:

@@ -18,6 +18,9 @@ SEARCH_TIMEOUT_S: Final = 2.0
 """Timeout for matching the pattern against one line."""
 PENDING_VALUES_MAX: Final = 64
 """Beyond this many unread values, neighbouring values are merged into the better one."""
+CURVE_VALUES_MAX: Final = 100_000
+"""After this many values, a curve keeps only the best and the latest few of each reading."""
+_CURVE_TAIL: Final = 5
 EXCERPT_LENGTH: Final = 120
 
 _REDRAW: Final = re.compile(rb"\r(?!\n)|\x08+")
@@ -74,6 +77,8 @@ class MetricReader:
         self._sign = sign
         self._splitters: defaultdict[int, LineSplitter] = defaultdict(LineSplitter)
         self._values: list[float] = []
+        self._curve: list[float] = []
+        self._count = 0
         self._redrawn_text: str | None = None
         self.lines = 0
         self.last_line = ""
@@ -99,6 +104,11 @@ class MetricReader:
         """Returns the values read since the previous call."""
         values, self._values = self._values, []
         return values
+
+    def take_curve(self) -> list[float]:
+        """Like `take_values`, but for the record: bursts are not merged."""
+        curve, self._curve = self._curve, []
+        return curve
 
     @property
     def long_lines(self) -> int:
@@ -131,6 +141,11 @@ class MetricReader:
         self._redrawn_text = repr(value) if is_redrawn else None
 
     def _add(self, value: float) -> None:
+        self._count += 1
+        self._curve.append(value)
+        if self._count > CURVE_VALUES_MAX and len(self._curve) > _CURVE_TAIL + 1:
+            older = slice(-_CURVE_TAIL - 2, -_CURVE_TAIL)
+            self._curve[older] = [min(self._curve[older], key=_finite_first)]
         if len(self._values) == PENDING_VALUES_MAX:
             pairs = zip(self._values[::2], self._values[1::2], strict=True)
             self._values = [min(pair, key=_finite_first) for pair in pairs]

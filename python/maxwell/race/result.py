@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.errors import ConfigError, choices_hint
+from maxwell.race.footprint import Footprint
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -16,6 +17,7 @@ TrialState: TypeAlias = Literal[
     "queued", "running", "judging", "paused", "finished", "failed", "stopped"
 ]
 Ending: TypeAlias = Literal["finished", "target", "budget", "duration", "no_values", "interrupted"]
+RankBy: TypeAlias = Literal["best", "last", "median"]
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -37,10 +39,16 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     state: TrialState
     value: float | None
     """The best value that the trial printed, or the judge's latest score; None without one."""
+    last_value: float | None = None
+    """The latest value; None if there is none, or it is NaN or infinite."""
+    median_value: float | None = None
+    """The median of the last five values, or the judge's latest score."""
     reports: int
     """The number of values read, including NaN."""
     energy_uj: int
     """Everything that the trial and its judge paid for: CPU time, rent and model calls."""
+    rent_uj: int | None = None
+    """The part of `energy_uj` that paid for the trial's memory; None if it was not recorded."""
     cost_microusd: int
     exit_code: int | None
     cause: str | None = None
@@ -52,6 +60,10 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     pause_count: int
     pauses: tuple[Pause, ...]
     """The latest 100 pauses, oldest first."""
+    attempts: int = 0
+    """How often the trial was started. Its energy, cost and reports cover all attempts."""
+    judge: str | None = None
+    """The shell command that scores the trial."""
 
 
 class Improvement(msgspec.Struct, frozen=True):
@@ -69,17 +81,23 @@ class RaceResult(msgspec.Struct, frozen=True, kw_only=True):
     direction: Literal["minimize", "maximize"]
     pattern: str
     target: float | None
+    rank_by: RankBy = "best"
+    """Which value of each trial decides the ranking."""
     budget_uj: int
     energy_uj: int
+    rent_uj: int = 0
+    """The recorded rent of all trials, which `energy_uj` includes."""
     cost_microusd: int
     ending: Ending | None
     """Why the race ended; None while it is in progress."""
     winner: str | None
-    """The name of the trial with the best value."""
+    """The name of the trial with the best value; see `rank_by`."""
     trials: tuple[TrialResult, ...]
     """All trials, best first."""
     improvements: tuple[Improvement, ...]
     warnings: tuple[str, ...]
+    footprint: Footprint | None = None
+    """The account and job names of the latest run, for cleaning up after a crash."""
 
     @property
     def best(self) -> TrialResult | None:

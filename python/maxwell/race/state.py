@@ -2,32 +2,87 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final
 
 from maxwell.race.diagnostics import race_warnings
+from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.result import Ending, Improvement, RaceResult
+from maxwell.race.resume import History
+from maxwell.race.trial_history import TrialHistory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.race.config import RaceConfig
     from maxwell.race.policy import Policy
+    from maxwell.race.store import RaceStore
     from maxwell.race.trial import Trial
 
 IMPROVEMENTS_MAX: Final = 2_000
 
 
 class RaceState:
-    """Collects what the trials of one race report."""
+    """Collects what the trials of one race report.
 
-    def __init__(self, config: RaceConfig, trials: Sequence[Trial], policy: Policy) -> None:
+    Attributes:
+        started: the trials that this run has started.
+    """
+
+    def __init__(
+        self,
+        config: RaceConfig,
+        trials: Sequence[Trial],
+        policy: Policy,
+        history: History | None = None,
+        store: RaceStore | None = None,
+    ) -> None:
+        history = history or History({})
         self._config = config
         self._policy = policy
         self.trials: Final = trials
         self.started: Final[list[Trial]] = []
-        self.improvements: Final[list[Improvement]] = []
+        self.improvements: Final[list[Improvement]] = [*history.improvements]
         self.ending: Ending | None = None
         self._warnings: dict[str, str] = {}
+        self._earlier_uj = history.used_uj
+        self._histories = {
+            trial.name: TrialHistory(trial, history.trials.get(trial.name), store, config.sign)
+            for trial in trials
+        }
+        self._active: dict[str, TrialHistory] = {}
+        self._smoothers: dict[str, ValueSummary] = {}
+        for number, trial in enumerate(trials):
+            if (saved := history.trials.get(trial.name)) is None:
+                continue
+            if trial.name in history.kept:
+                values = self._for_policy(trial, [value for _, value in saved.curve])
+                curve = [(uj, value) for (uj, _), value in zip(saved.curve, values, strict=True)]
+                policy.restore(number, curve, has_finished=saved.result.state == "finished")
+            self._check_values(trial, is_final=saved.result.state == "finished")
+
+    def begin(self, trial: Trial) -> None:
+        """Opens an attempt, unless one is open. Call this before each turn."""
+        if trial.name not in self._active:
+            self._smoothers.pop(trial.name, None)
+            self._active[trial.name] = self._histories[trial.name]
+            self._active[trial.name].start()
+
+    def settle(self) -> None:
+        """Saves the result of each trial that has ended."""
+        for name, history in list(self._active.items()):
+            trial = history.trial
+            is_judging = trial.judge is not None and not trial.judge.has_exited
+            if trial.progress.is_done and not (trial.is_resident or is_judging):
+                self._active.pop(name).end()
+
+    def finish(self) -> None:
+        """Saves the remaining results and checks the winner, once all trials have stopped."""
+        self.settle()
+        values = {name: history.values for name, history in self._histories.items()}
+        winner = self.result().winner if self._config.rank_by == "best" else None
+        if winner and (text := outlier_warning(winner, values, self._config.sign)):
+            self.warn("outlier", text)
 
     def end(self, ending: Ending) -> None:
         """Sets the ending, unless there is one."""
@@ -40,16 +95,21 @@ class RaceState:
     def result(self) -> RaceResult:
         """Returns the current state of the race."""
         config = self._config
-        ranking = tuple(trial.result() for trial in sorted(self.trials, key=rank))
+        for history in self._active.values():
+            history.refresh()
+        order = sorted(self.trials, key=self._rank)
+        ranking = tuple(self._histories[trial.name].result for trial in order)
         return RaceResult(
             direction="minimize" if config.sign > 0 else "maximize",
             pattern=config.pattern.pattern,
             target=config.target,
+            rank_by=config.rank_by,
             budget_uj=config.budget_uj,
             energy_uj=self.used_uj,
+            rent_uj=sum(trial.rent_uj or 0 for trial in ranking),
             cost_microusd=sum(trial.cost_microusd for trial in ranking),
             ending=self.ending,
-            winner=None if ranking[0].value is None else ranking[0].name,
+            winner=order[0].name if math.isfinite(self._rank(order[0])[0]) else None,
             trials=ranking,
             improvements=tuple(self.improvements),
             warnings=tuple(self._warnings.values()),
@@ -57,24 +117,45 @@ class RaceState:
 
     @property
     def used_uj(self) -> int:
-        return sum(trial.used_uj for trial in self.started)
+        return self._earlier_uj + sum(trial.used_uj for trial in self.started)
 
     @property
     def leader(self) -> Trial:
-        return min(self.started, key=rank, default=self.trials[0])
+        return min(self.started, key=self._rank, default=self.trials[0])
 
     def record(self, trial: Trial, scores: Sequence[float] = ()) -> None:
         """Passes a trial's new effort and values to the policy, and checks the target."""
         assert trial.turn is not None
-        config, previous = self._config, self._policy.best
         effort_uj, values = trial.take_progress()
-        self._policy.record(trial.turn, effort_uj, [*values, *scores])
-        best = self._policy.best
-        if best < previous:
+        self._policy.record(trial.turn, effort_uj, self._for_policy(trial, [*values, *scores]))
+        history = self._histories[trial.name]
+        history.read(scores)
+        if trial.name not in self._active:
+            history.end(is_repeat=True)
+        self._check_values(trial, is_final=trial.has_succeeded)
+
+    def _for_policy(self, trial: Trial, values: list[float]) -> list[float]:
+        """Hides outliers from the policy if they cannot win, so that it stops no trial for them."""
+        if self._config.rank_by == "best" or trial.spec.judge is not None:
+            return values
+        return list(map(self._smoothers.setdefault(trial.name, ValueSummary()).smooth, values))
+
+    def _rank(self, trial: Trial) -> tuple[float, bool, bool, int]:
+        """Like `rank`, but by the chosen value and over all runs."""
+        history = self._histories[trial.name]
+        score, state = history.values.score(self._config.rank_by), history.result.state
+        return score, state != "finished", state == "queued", trial.progress.record_uj
+
+    def _check_values(self, trial: Trial, *, is_final: bool) -> None:
+        config, values = self._config, self._histories[trial.name].values
+        previous = config.sign * self.improvements[-1].value if self.improvements else math.inf
+        if (best := values.best) < previous:
             if len(self.improvements) == IMPROVEMENTS_MAX:
                 del self.improvements[1::2]
             self.improvements.append(Improvement(self.used_uj, config.sign * best, trial.name))
-        if config.target is not None and trial.score <= config.sign * config.target:
+        if config.target is None or values.score(config.rank_by) > config.sign * config.target:
+            return
+        if config.rank_by != "median" or values.is_settled or is_final:
             self.ending = "interrupted" if self.ending == "interrupted" else "target"
 
     def collect_warnings(self) -> None:

@@ -16,17 +16,23 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import (
-    CSV_PREFIX,
+    CSV_COLUMNS,
+    CURVE_COLUMNS,
+    CURVES_FILE,
     EVENTS_FILE,
+    JOURNAL_FILE,
+    JOURNAL_HEADER,
     OUTPUT_DIR,
     PRICES_FILE,
     PROCESSES_FILE,
     RACE_FILE,
     RACE_PLOT_FILE,
+    RACE_RECORDS,
     RECEIPTS_FILE,
-    RECORDS_DIR,
     REPORT_FILE,
     SUMMARY_FILE,
+    TRIAL_COLUMNS,
+    TRIALS_FILE,
     file_name,
 )
 from maxwell.records.segments import SEAL_FILE, list_segments, segment_name
@@ -98,7 +104,7 @@ def run_files(directory: Path) -> list[Path]:
         if entry.name == OUTPUT_DIR:
             continue
         try:
-            if entry.name == RECORDS_DIR and (directory / RACE_FILE).exists():
+            if RACE_RECORDS.fullmatch(entry.name) and (directory / RACE_FILE).exists():
                 found += _race_records(entry)
                 continue
             fleet = _check_run_file(entry)
@@ -212,7 +218,7 @@ def _race_records(records: Path) -> list[Path]:
     names = (EVENTS_FILE, RECEIPTS_FILE, SEAL_FILE)
     known = {*segments, *(segment / name for segment in segments for name in names)}
     paths = [*sorted(records.rglob("*"), reverse=True), records]
-    if not segments or any(path.is_symlink() for path in paths) or set(paths[:-1]) - known:
+    if not records.is_dir() or any(path.is_symlink() for path in paths) or set(paths[:-1]) - known:
         raise _UnrecognizedFile("not the records of a race")
     return paths
 
@@ -280,8 +286,15 @@ def _check_svg(path: Path) -> None:
 
 
 def _check_csv(path: Path) -> None:
-    if not _head(path).startswith(CSV_PREFIX):
-        raise _UnrecognizedFile("not a Maxwell process table")
+    columns = {TRIALS_FILE: TRIAL_COLUMNS, CURVES_FILE: CURVE_COLUMNS}.get(path.name, CSV_COLUMNS)
+    if not _head(path).startswith(",".join(columns).encode("utf-8-sig")):
+        kind = "process" if path.name == PROCESSES_FILE else "race"
+        raise _UnrecognizedFile(f"not a Maxwell {kind} table")
+
+
+def _check_journal(path: Path) -> None:
+    if not JOURNAL_HEADER.startswith(_head(path, len(JOURNAL_HEADER))):
+        raise _UnrecognizedFile("not the journal of a race")
 
 
 def _check_table(path: Path) -> None:
@@ -296,6 +309,9 @@ _RUN_FILE_CHECKS: Final[dict[str, Callable[[Path], set[str] | None]]] = {
     PRICES_FILE: _check_svg,
     RACE_FILE: _check_race,
     RACE_PLOT_FILE: _check_svg,
+    JOURNAL_FILE: _check_journal,
+    TRIALS_FILE: _check_csv,
+    CURVES_FILE: _check_csv,
     PROCESSES_FILE: _check_csv,
     RECEIPTS_FILE: _check_signed,
     SUMMARY_FILE: _check_signed,

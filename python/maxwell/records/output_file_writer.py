@@ -45,7 +45,11 @@ class OutputFiles:
         assert stream in {"stdout", "stderr"}, f"BUG: unknown stream {stream!r}; please report"
         assert lost_bytes >= 0
         key = (process, stream)
-        size = self._written_bytes.setdefault(key, 0)
+        if key not in self._written_bytes:
+            self._written_bytes[key] = 0
+            with suppress(OSError):  # A resumed race continues its files.
+                self._written_bytes[key] = self._directory.output_file(*key).stat().st_size
+        size = self._written_bytes[key]
         written = self._append(key, data) if data else 0
         self._written_bytes[key] = size + written
         missing = lost_bytes + len(data) - written

@@ -9,7 +9,8 @@ A run directory contains:
 - `receipts.cbor` and `summary.cbor`: records signed by the node.
 - `output/NAME.stdout` and `output/NAME.stderr`: size-limited guest output.
 
-A race writes `race.json`, `race.svg` and `output`, and a local race also its node's `records`.
+A race writes `race.json`, `race.svg`, `trials.csv`, `curves.csv`, `journal.jsonl` and `output`. A
+local race adds its node's `records`, then `records-2` and so on each time it is resumed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,11 @@ SUMMARY_FILE: Final = "summary.cbor"
 OUTPUT_DIR: Final = "output"
 RACE_FILE: Final = "race.json"
 RACE_PLOT_FILE: Final = "race.svg"
+JOURNAL_FILE: Final = "journal.jsonl"
+TRIALS_FILE: Final = "trials.csv"
+CURVES_FILE: Final = "curves.csv"
 RECORDS_DIR: Final = "records"
+RACE_RECORDS: Final = re.compile(rf"{RECORDS_DIR}(?:-([1-9][0-9]*))?")
 
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
@@ -47,8 +52,12 @@ CSV_COLUMNS: Final = (
     "earned_credits", "returned_credits", "results",
 )  # fmt: skip
 """The leading columns of `processes.csv`. The rest follow in report order."""
-CSV_PREFIX: Final = b"\xef\xbb\xbf" + ",".join(CSV_COLUMNS).encode()
-"""The first bytes of `processes.csv`. The BOM makes spreadsheets read it as UTF-8."""
+TRIAL_COLUMNS: Final = (
+    "trial", "state", "best_value", "last_value", "median_value", "reports", "energy_uj", "rent_uj",
+    "cost_microusd", "attempts", "exit_code", "reason", "command", "directory",
+)  # fmt: skip
+CURVE_COLUMNS: Final = ("trial", "attempt", "report", "value", "energy_uj")
+JOURNAL_HEADER: Final = b'{"schema":"maxwell.race-journal/1"}'
 
 
 class RunDirectory:
@@ -98,9 +107,26 @@ class RunDirectory:
         return self.path / RACE_PLOT_FILE
 
     @property
-    def records(self) -> Path:
-        """The audit log of the temporary node that ran a race."""
-        return self.path / RECORDS_DIR
+    def journal(self) -> Path:
+        return self.path / JOURNAL_FILE
+
+    @property
+    def trials(self) -> Path:
+        return self.path / TRIALS_FILE
+
+    @property
+    def curves(self) -> Path:
+        return self.path / CURVES_FILE
+
+    def race_records(self) -> dict[int, Path]:
+        """Returns the audit logs of the temporary nodes that ran a race, by ascending number."""
+        matches = (RACE_RECORDS.fullmatch(entry.name) for entry in self.path.iterdir())
+        return dict(sorted((int(m[1] or 1), self.path / m[0]) for m in matches if m))
+
+    def next_records(self) -> Path:
+        """Returns the path for the audit log of a race's next temporary node."""
+        number = max(self.race_records(), default=0) + 1
+        return self.path / (RECORDS_DIR if number == 1 else f"{RECORDS_DIR}-{number}")
 
     @property
     def output(self) -> Path:
@@ -166,7 +192,9 @@ class RunDirectory:
             ConfigError: see `claim`; nothing was deleted.
         """
         try:
-            for file in self._previous_run_files():
+            # A race's other files are recognized by these two, so they must go last.
+            order = {self.journal: 1, self.race: 2}
+            for file in sorted(self._previous_run_files(), key=lambda file: order.get(file, 0)):
                 file.rmdir() if file.is_dir() else file.unlink(missing_ok=True)
             self.output.mkdir(exist_ok=True)
             if has_events:

@@ -144,6 +144,17 @@ EXIT_INTERRUPTED: Final = 130
     help="Directory for the result, the plot and the trials' output. Replaces an earlier run.  "
     "[default: runs/race-N]",
 )
+@click.option(
+    "--resume",
+    is_flag=True,
+    help="Continue or extend the race in --out. --budget includes what it has used.",
+)
+@click.option(
+    "--rank-by",
+    type=click.Choice(["best", "last", "median"]),
+    help="Rank trials by their best value, their last, or the median of their last five.  "
+    "[default: best]",
+)
 @click.option("--json", is_flag=True, help="Print the result as JSON.")
 @common_options
 @click.pass_obj
@@ -188,6 +199,7 @@ def command(
         )
     config = race_config(argv or None, budget, cast("RaceOptions", options))
     race = Race(config, node)
+    race.check_directory(out)
     run_dir = next_run_directory(RUNS_DIRECTORY, "race") if out is None else RunDirectory(out)
     display = _Display(settings)
     try:
@@ -221,7 +233,7 @@ async def _run(race: Race, run_dir: RunDirectory, display: _Display) -> RaceResu
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, race.interrupt)
-    return await race.run(run_dir, display.update)
+    return await race.run(run_dir, display.update, display.notice)
 
 
 class _Display:
@@ -234,6 +246,7 @@ class _Display:
         self._is_shown = settings.progress and not settings.quiet
         is_live = self._is_shown and console.is_terminal and not console.is_dumb_terminal
         self._screen = Screen(console) if is_live else None
+        self._is_quiet = settings.quiet
         self._warned = 0
         self._leader: str | None = None
 
@@ -250,6 +263,10 @@ class _Display:
             self._leader = best.name
             used = joules(result.energy_uj)
             print_note(f"maxwell: {best.name} leads with {value_text(best.value)} after {used}")
+
+    def notice(self, text: str) -> None:
+        if not self._is_quiet:
+            print_note(f"maxwell: {text}")
 
     def warn(self, result: RaceResult) -> None:
         for text in result.warnings[self._warned :]:

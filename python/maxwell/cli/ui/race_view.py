@@ -38,9 +38,10 @@ def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
 
     has_cost, has_nodes = result.cost_microusd > 0, any(trial.node for trial in result.trials)
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for title in ("trial", "value", "energy", *["cost"] * has_cost, "state", *["node"] * has_nodes):
-        is_number = title in ("value", "energy", "cost")
-        table.add_column(title, justify="right" if is_number else "left", no_wrap=True)
+    has_median = result.rank_by == "median"
+    numbers = ("best", "last", *["median"] * has_median, "energy", "rent", *["cost"] * has_cost)
+    for title in ("trial", *numbers, "state", *["node"] * has_nodes):
+        table.add_column(title, justify="right" if title in numbers else "left", no_wrap=True)
     has_parameters = (
         len({str(trial.parameters) for trial in result.trials}) == len(result.trials) > 1
     )
@@ -49,10 +50,12 @@ def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
     shown = [*result.trials[:rows_max], *active]
     for trial in shown:
         parameters = " ".join(f"{name}={value}" for name, value in trial.parameters.items())
+        values = (trial.value, trial.last_value, *[trial.median_value] * has_median)
         table.add_row(
             trial.name,
-            "–" if trial.value is None else value_text(trial.value),
+            *("–" if value is None else value_text(value) for value in values),
             joules(trial.energy_uj),
+            "–" if trial.rent_uj is None else joules(trial.rent_uj),
             *[format_cost(trial.cost_microusd)] * has_cost,
             Text(_state_text(result, trial), style=_STYLES.get(trial.state, "")),
             *[trial.node or ""] * has_nodes,
@@ -71,7 +74,9 @@ def summary_text(result: RaceResult) -> str:
     counts = ", ".join(f"{count:,} {state}" for state, count in states.items())
     cost = f" and {format_cost(result.cost_microusd)}" if result.cost_microusd else ""
     used = f"used {joules(result.energy_uj)} of {joules(result.budget_uj)}{cost}"
-    return f"{_ENDINGS[result.ending]}: {used}; {counts}"
+    rent = f", including {joules(result.rent_uj)} of rent" if result.rent_uj else ""
+    order = "" if result.rank_by == "best" else f"; ranked by {result.rank_by} value"
+    return f"{_ENDINGS[result.ending]}: {used}{rent}; {counts}{order}"
 
 
 def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
@@ -87,6 +92,9 @@ def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
         f"{value}; reports: {trial.reports:,}; used {joules(trial.energy_uj)} of the race's "
         f"{joules(result.energy_uj)}",
     ]
+    if trial.last_value is not None and trial.rent_uj is not None:
+        last, rent = value_text(trial.last_value), joules(trial.rent_uj)
+        lines.append(f"last value: {last}; rent: {rent}; attempts: {trial.attempts}")
     if trial.pauses:
         omitted = trial.pause_count - len(trial.pauses)
         lines.append(f"pauses ({omitted:,} earlier ones omitted):" if omitted else "pauses:")

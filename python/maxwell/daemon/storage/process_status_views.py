@@ -84,6 +84,7 @@ def process_status(entry: ProcessEntry) -> Process:
         holder=config.holder,
         bits_q32=entry.bits_q32,
         used_uj=usage.used_uj,
+        rent_credits=0 if slot is None else slot.rent,
         models=usage.models,
         spend_max_microusd=config.spend_max_microusd,
         energy_max_uj=config.energy_max_uj,
