@@ -96,3 +96,18 @@ def test_random_output_never_raises():
     for _ in range(2_000):
         data = b"".join(rng.choices(pieces, k=rng.randrange(30)))
         assert len(values_of(data, rng.randint(1, 9))) <= data.count(b"loss=")
+
+
+def test_only_different_numbers_make_a_line_ambiguous():
+    reader = MetricReader(compile_pattern(r"loss=(\S+)", what="--minimize"), 1)
+    reader.feed(1, b"loss=mse loss=1\nloss=1 loss=1.0\nloss=3\rloss=2\n")
+    assert reader.ambiguous_line is None
+    reader.feed(1, b"train_loss=0.05 val_loss=0.6\n")
+    assert reader.ambiguous_line == "train_loss=0.05 val_loss=0.6"
+
+
+@pytest.mark.parametrize("redraw", [b"\r74%|###|", b"\n\r74%|###|\x1b[A"])
+def test_progress_bar_is_not_counted_as_unmatched_lines(redraw):
+    reader = MetricReader(compile_pattern(r"loss=(\S+)", what="--minimize"), 1)
+    reader.feed(2, redraw * 100)
+    assert (reader.lines, reader.last_line) == (0, "74%|###|")

@@ -65,6 +65,12 @@ def race_warnings(config: RaceConfig, trials: Sequence[Trial]) -> Iterator[tuple
                 f"the pattern captured {reader.unreadable!r} from {source}, which is not a plain "
                 "number; capture only the digits, with a point as the decimal separator",
             )
+        if reader.ambiguous_line is not None:
+            yield (
+                "ambiguous",
+                f"the pattern matches more than one value in {reader.ambiguous_line!r} from "
+                f"{source}, and only the last counts; put the metric's full name in the pattern",
+            )
         if reader.long_lines:
             yield "long lines", f"{source} printed lines over 4 KiB, which are not searched"
         if trial.judge_problem:
@@ -72,7 +78,7 @@ def race_warnings(config: RaceConfig, trials: Sequence[Trial]) -> Iterator[tuple
         is_conclusive = reader.lines >= UNMATCHED_LINES_MAX or trial.has_succeeded
         is_unmatched = not progress.reports or trial.spec.judge is not None
         if not has_value and is_unmatched and (is_conclusive or progress.reports > WARM_UP_REPORTS):
-            seen = f"last printed {reader.last_line!r}" if reader.lines else "printed nothing"
+            seen = f"last printed {reader.last_line!r}" if reader.last_line else "printed nothing"
             yield "no match", f"nothing has matched '{config.pattern.pattern}' yet; {source} {seen}"
         is_long_enough = progress.is_done and progress.reports > 2 * WARM_UP_REPORTS
         if trial.has_succeeded and is_long_enough and progress.warm_up_uj > progress.effort_uj / 2:

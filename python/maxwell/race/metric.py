@@ -26,6 +26,8 @@ EXCERPT_LENGTH: Final = 120
 _REDRAW: Final = re.compile(rb"\r(?!\n)|\x08+")
 _REDRAW_MARK: Final = "\x08"
 _ESCAPE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
+_CURSOR_UP: Final = re.compile(r"\x1b\[\d*[AF]")
+"""Nested progress bars redraw with this instead of a carriage return."""
 _NUMBER: Final = re.compile(
     r"""
     (?: [A-Za-z_][\w.]*\( | ["'\[(] )*   # tensor(, np.float64( or a quote
@@ -67,9 +69,10 @@ class MetricReader:
         sign: 1 to minimize the metric, or -1 to maximize it. Values are multiplied by this.
 
     Attributes:
-        lines: the number of non-empty lines read.
+        lines: the number of non-empty lines read, without redraws.
         last_line: the start of the latest non-empty line.
         unreadable: the first captured text that was not a number.
+        ambiguous_line: the first line on which the pattern captured different numbers.
     """
 
     def __init__(self, pattern: regex.Pattern[str], sign: int) -> None:
@@ -83,6 +86,7 @@ class MetricReader:
         self.lines = 0
         self.last_line = ""
         self.unreadable: str | None = None
+        self.ambiguous_line: str | None = None
 
     def feed(self, stream: int, data: bytes) -> None:
         """Reads a chunk of one stream.
@@ -117,10 +121,11 @@ class MetricReader:
 
     def _read_line(self, line: str) -> None:
         is_redrawn = line.endswith(_REDRAW_MARK)
+        is_repositioned = _CURSOR_UP.search(line) is not None
         line = _ESCAPE.sub("", line.removesuffix(_REDRAW_MARK))
         if not line.strip():
             return
-        self.lines += 1
+        self.lines += not (is_redrawn or is_repositioned)
         self.last_line = line.strip()[:EXCERPT_LENGTH]
         try:
             captures: list[str] = self._pattern.findall(line, timeout=SEARCH_TIMEOUT_S)
@@ -136,6 +141,11 @@ class MetricReader:
         if value is None:
             self.unreadable = self.unreadable or captures[-1][:EXCERPT_LENGTH]
             return
+        if self.ambiguous_line is None and any(
+            other is not None and repr(other) != repr(value)
+            for other in map(parse_value, captures[:-1])
+        ):
+            self.ambiguous_line = self.last_line
         if repr(value) != self._redrawn_text:
             self._add(self._sign * value)
         self._redrawn_text = repr(value) if is_redrawn else None
