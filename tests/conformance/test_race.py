@@ -110,3 +110,19 @@ def test_judge_is_rejected_for_carried_trials(race):
     done, _ = race("--budget", "9J", "--judge", "true", "--", "true")
     assert done.code == 2
     assert "--judge cannot be used with --carry" in done.err
+
+
+@pytest.mark.parametrize(
+    "mode_name",
+    ["command", *(pytest.param(name, marks=pytest.mark.extended) for name in RACE_MODES[1:])],
+)
+def test_sampled_race_is_extended(race):
+    options = ("--budget=300J", "--resume", "--sampler=tpe", "--vary=x=loguniform(1e-5,1e-1)")
+    values = []
+    for count in (2, 3):
+        done, result = race(*options, f"--trials={count}", "--", "echo", "train_loss=9 loss={x}")
+        assert (done.code, "more than one value" in done.err) == (0, True), done.err
+        for trial in result["trials"]:
+            assert (trial["value"], trial["attempts"]) == (float(trial["parameters"]["x"]), 1)
+        values.append({trial["value"] for trial in result["trials"]})
+    assert values[0] < values[1]

@@ -7,7 +7,7 @@ import errno
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.util.user_file_io import read_file
+from maxwell.util.user_file_io import read_file, read_stream
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,19 +25,20 @@ _BOMS: Final = (
 """Byte order marks. UTF-32 precedes UTF-16 because their marks share a prefix."""
 
 
-def read_text(file: Path, *, what: str, such_as: str, too_long: str) -> str:
+def read_text(file: Path, *, what: str, such_as: str, too_long: str, streams: bool = False) -> str:
     """Reads a text file and normalises line endings to LF.
 
     Args:
         what: file type for error messages, such as `fleet file`.
         such_as: example file name for hints.
         too_long: hint for a file larger than 4 MiB.
+        streams: whether to accept a pipe or terminal, and wait for its end.
 
     Raises:
         ConfigError: MX1002 if the file is unreadable or not text.
     """
     try:
-        data = read_file(file, FILE_BYTES_MAX)
+        data = (read_stream if streams else read_file)(file, FILE_BYTES_MAX)
     except OSError as error:
         hint = f"specify the path of a {what}, such as {such_as}"
         raise ConfigError(

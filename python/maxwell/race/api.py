@@ -31,6 +31,7 @@ from maxwell.race.grid import race_error
 from maxwell.race.recovery import recover, recovery_lock, rescue_command
 from maxwell.race.result import RaceResult
 from maxwell.race.resume import History, plan_resume
+from maxwell.race.sampler import Sampler
 from maxwell.race.store import RaceStore, SavedRace
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RECORDS_DIR, RunDirectory
@@ -310,8 +311,12 @@ def _count_slots(config: RaceConfig, sizes: Sequence[_ClusterNode]) -> int:
 
 def _check_local_files(config: RaceConfig) -> None:
     """Rejects missing working directories and programs before the first trial is charged."""
+    specs = config.trials
+    if config.search is not None:
+        examples = Sampler(config.search._replace(sampler="random"), ())
+        specs = [spec.template.fill(spec.number, examples.propose(())) for spec in specs]
     for directory, program, path in {
-        (spec.directory, spec.argv[0], spec.env.get("PATH")) for spec in config.trials
+        (spec.directory, spec.argv[0], spec.env.get("PATH")) for spec in specs
     }:
         if directory is not None and not os.path.isdir(directory):
             raise ConfigError(

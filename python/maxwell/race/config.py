@@ -9,9 +9,11 @@ from random import Random
 from typing import TYPE_CHECKING, Final, TypedDict, get_args
 
 from maxwell.config.job_rules import requests_vm
-from maxwell.race.grid import expand, race_error
+from maxwell.race.grid import TRIALS_MAX, Template, expand, race_error, read_axes
 from maxwell.race.metric import compile_pattern
 from maxwell.race.result import RankBy
+from maxwell.race.sampler import SEED_LIMIT, SamplerName, Search, check_installed
+from maxwell.race.search_space import count_combinations
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
 if TYPE_CHECKING:
@@ -44,6 +46,12 @@ class RaceOptions(TypedDict, total=False):
     """The same for a value to maximize. Set exactly one of the two."""
     vary: Mapping[str, Iterable[object]]
     """The values of each `{NAME}` placeholder. Every combination is a trial."""
+    trials: int | None
+    """Samples this many trials instead. `vary` may then have ranges: `"loguniform(1e-5,0.1)"`."""
+    sampler: SamplerName | None
+    """How to sample: `random` (the default), or Optuna's `tpe` or `gp`."""
+    seed: int | None
+    """The sampler's seed; 0 if omitted."""
     commands: Sequence[str | Sequence[str]]
     """Several argument lists or shell commands, instead of one command."""
     target: float | None
@@ -80,6 +88,8 @@ class RaceConfig:
 
     trials: tuple[TrialSpec, ...]
     """The trials, in starting order."""
+    search: Search | None
+    """If set, each trial gets its parameters when it starts."""
     budget_uj: int
     pattern: regex.Pattern[str]
     sign: int
@@ -110,22 +120,13 @@ def race_config(
     _check_combinations(command, options)
     minimize, maximize = options.get("minimize"), options.get("maximize")
     budget_uj = _energy_limit(budget, "--budget")
-    job, vary = options.get("job", {}), options.get("vary", {})
-    directory = job.get("cwd")
-    trials = expand(
-        options.get("commands", ()) if command is None else [command],
-        vary,
-        directory=None if directory is None else os.fspath(directory),
-        env=job.get("env") or {},
-        judge=options.get("judge"),
-    )
+    job = options.get("job", {})
+    trials, search = _plan_trials(command, options)
     for program in {trial.argv[0] for trial in trials}:
         _require(
             not program.endswith((".toml", ".wasm")),
             f"cannot race {program}: trials must be Linux commands, not fleet files or modules",
         )
-    if vary and len(trials) > ORDERED_TRIALS_MAX:
-        Random(0).shuffle(trials)  # noqa: S311 - a reproducible order
     warm_up, duration = options.get("warm_up"), options.get("duration")
     judge_timeout = options.get("judge_timeout") or JUDGE_TIMEOUT_DEFAULT
     _require(
@@ -134,6 +135,7 @@ def race_config(
     )
     config = RaceConfig(
         trials=tuple(trials),
+        search=search,
         budget_uj=budget_uj,
         pattern=compile_pattern(
             minimize or maximize or "", what="--maximize" if minimize is None else "--minimize"
@@ -159,6 +161,43 @@ def race_config(
     _require(config.warm_up_uj > 0, "--warm-up must be positive")
     _require(config.duration_ns != 0, "--timeout must be positive")
     return config
+
+
+def _plan_trials(
+    command: str | Sequence[str] | None, options: RaceOptions
+) -> tuple[list[TrialSpec], Search | None]:
+    commands = options.get("commands", ()) if command is None else [command]
+    _require(
+        bool(commands) and all(commands),
+        "the command is empty",
+        "pass a command after `--`, or use --commands FILE",
+    )
+    job, count = options.get("job", {}), options.get("trials")
+    directory = None if (cwd := job.get("cwd")) is None else os.fspath(cwd)
+    env, judge = job.get("env") or {}, options.get("judge")
+    templates = [Template(words, directory, env, judge) for words in commands]
+    axes = read_axes(options.get("vary", {}), templates, is_sampled=count is not None)
+    for key in ("sampler", "seed"):
+        is_used = count is not None and bool(axes)
+        _require(is_used or options.get(key) is None, f"--{key} requires --trials and --vary")
+    if count is None:
+        trials = expand(templates, axes)
+        if axes and len(trials) > ORDERED_TRIALS_MAX:
+            Random(0).shuffle(trials)  # noqa: S311 - a reproducible order
+        return trials, None
+    search = Search(axes, options.get("sampler") or "random", options.get("seed") or 0)
+    _require(1 <= count <= TRIALS_MAX, f"--trials: expected 1 to {TRIALS_MAX:,}, got {count}")
+    _require(len(templates) == 1, f"--trials samples one command, but got {len(templates):,}")
+    _require(search.sampler in get_args(SamplerName), "--sampler: expected random, tpe or gp")
+    _require(0 <= search.seed < SEED_LIMIT, f"--seed: expected 0 to {SEED_LIMIT - 1}")
+    combinations = count_combinations(axes)
+    _require(
+        not axes or count <= combinations,
+        f"--trials: {count:,} is more than the {combinations:,.0f} combinations of --vary",
+        "lower --trials, or add values",
+    )
+    check_installed(search.sampler)
+    return [templates[0].fill(number, {}) for number in range(1, count + 1)], search
 
 
 def _check_combinations(command: str | Sequence[str] | None, options: RaceOptions) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
 from maxwell.race.command_file import split_commands
+from maxwell.race.search_space import Axis, Range, parse_range
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -22,6 +23,10 @@ INDEX: Final = "index"
 """The built-in placeholder for a trial's number, starting at 1."""
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*")
 _PLACEHOLDER: Final = re.compile(rf"(?<!\$)\{{({_NAME.pattern})\}}")
+_RANGE_START: Final = re.compile(r"\s*[\w.-]+\s*\(|-?\d[\d.e+-]{0,30}\.\.-?\d")
+_SPLIT_CALL: Final = re.compile(r'(?:\A|,)\s*+[\w.-]++\s*+\([^()",]*+,[^()"]*+\)')
+"""Matches a call whose comma would otherwise split it into meaningless values."""
+_QUOTED: Final = re.compile(r'"[^"]*"')
 
 
 class TrialSpec(NamedTuple):
@@ -40,7 +45,7 @@ class TrialSpec(NamedTuple):
 
 
 class Template(NamedTuple):
-    """A trial with placeholders."""
+    """A trial with placeholders. A string runs in `sh -c`, with its values quoted."""
 
     command: str | Sequence[str]
     directory: str | None
@@ -51,6 +56,12 @@ class Template(NamedTuple):
     def uses_index(self) -> bool:
         """Whether the command or the directory depends on the trial's number."""
         return f"{{{INDEX}}}" in f"{self.command} {self.directory}"
+
+    @property
+    def placeholders(self) -> set[str]:
+        words = [self.command] if isinstance(self.command, str) else self.command
+        texts = (*words, self.directory or "", self.judge or "", *self.env.values())
+        return {name for text in texts for name in _PLACEHOLDER.findall(text)}
 
     def fill(self, number: int, parameters: dict[str, str]) -> TrialSpec:
         values = {INDEX: str(number), **parameters}
@@ -72,8 +83,8 @@ class Template(NamedTuple):
         )
 
 
-def parse_vary(texts: Iterable[str]) -> dict[str, list[str]]:
-    """Parses `--vary NAME=A,B` options. Double quotes protect a value that contains commas.
+def parse_vary(texts: Iterable[str]) -> dict[str, Axis]:
+    """Parses `--vary` lists and ranges. Double quotes protect a value that contains commas.
 
     >>> parse_vary(["lr=0.1, 0.2", 'layers="8,8",16'])
     {'lr': ['0.1', '0.2'], 'layers': ['8,8', '16']}
@@ -81,7 +92,7 @@ def parse_vary(texts: Iterable[str]) -> dict[str, list[str]]:
     Raises:
         ConfigError: MX1070.
     """
-    vary: dict[str, list[str]] = {}
+    vary: dict[str, Axis] = {}
     for text in texts:
         name, equals, listed = (part.strip() for part in text.partition("="))
         try:
@@ -98,7 +109,8 @@ def parse_vary(texts: Iterable[str]) -> dict[str, list[str]]:
             raise race_error(
                 f"--vary: {name!r} is given twice", "list all its values in one --vary"
             )
-        vary[name] = values
+        is_range = _SPLIT_CALL.search(_QUOTED.sub("", listed))
+        vary[name] = parse_range(name, listed) if is_range else values
     return vary
 
 
@@ -113,6 +125,7 @@ def read_commands(file: Path) -> list[str]:
         what="command list",
         such_as="commands.txt",
         too_long=f"list at most {TRIALS_MAX:,} commands in 4 MiB",
+        streams=True,
     )
     commands = split_commands(text, name=str(file))
     if not commands:
@@ -120,47 +133,16 @@ def read_commands(file: Path) -> list[str]:
     return commands
 
 
-def expand(
-    commands: Sequence[str | Sequence[str]],
-    vary: Mapping[str, Iterable[object]],
-    *,
-    directory: str | None,
-    env: Mapping[str, str],
-    judge: str | None,
-) -> list[TrialSpec]:
-    """Returns one trial for each command and each combination of parameter values.
-
-    Args:
-        commands: argument lists, or strings for `sh -c`. Values are shell-quoted in strings.
-        vary: the values of each `{NAME}` placeholder. Other text in braces is left unchanged.
-        directory: the working directory; may contain placeholders, as may `env` and `judge`.
+def read_axes(
+    vary: Mapping[str, Iterable[object] | Range], templates: Sequence[Template], *, is_sampled: bool
+) -> dict[str, Axis]:
+    """Returns the values of each `{NAME}` placeholder. Other text in braces is left unchanged.
 
     Raises:
         ConfigError: MX1070.
     """
-    if not commands or not all(commands):
-        raise race_error(
-            "the command is empty", "pass a command after `--`, or use --commands FILE"
-        )
-    templates = [directory or "", judge or "", *env.values()]
-    for command in commands:
-        templates += [command] if isinstance(command, str) else command
-    axes = _read_axes(vary, {name for text in templates for name in _PLACEHOLDER.findall(text)})
-    count = len(commands) * math.prod(map(len, axes.values()))
-    if count > TRIALS_MAX:
-        raise race_error(
-            f"the race would have {count:,} trials, but the limit is {TRIALS_MAX:,}",
-            "vary fewer values",
-        )
-    rows = product((Template(c, directory, env, judge) for c in commands), product(*axes.values()))
-    return [
-        template.fill(number, dict(zip(axes, row, strict=True)))
-        for number, (template, row) in enumerate(rows, 1)
-    ]
-
-
-def _read_axes(vary: Mapping[str, Iterable[object]], used: set[str]) -> dict[str, list[str]]:
-    axes: dict[str, list[str]] = {}
+    used = {name for template in templates for name in template.placeholders}
+    axes: dict[str, Axis] = {}
     for name, values in vary.items():
         if not _NAME.fullmatch(name):
             raise race_error(
@@ -171,10 +153,40 @@ def _read_axes(vary: Mapping[str, Iterable[object]], used: set[str]) -> dict[str
                 f"--vary {name}: the placeholder {{{name}}} is not used",
                 f"put {{{name}}} in the command, --judge, --workdir or --env",
             )
-        axes[name] = [values] if isinstance(values, str) else [str(value) for value in values]
-        if not axes[name]:
+        if isinstance(values, Range):
+            axes[name] = values
+            continue
+        listed = [values] if isinstance(values, str) else [str(value) for value in values]
+        if not listed:
             raise race_error(f"--vary {name}: no values", "list at least one value")
+        is_range = is_sampled and len(listed) == 1 and _RANGE_START.match(listed[0])
+        axes[name] = parse_range(name, listed[0]) if is_range else listed
     return axes
+
+
+def expand(templates: Sequence[Template], axes: Mapping[str, Axis]) -> list[TrialSpec]:
+    """Returns one trial for each command and each combination of parameter values.
+
+    Raises:
+        ConfigError: MX1070.
+    """
+    lists: list[list[str]] = []
+    for name, axis in axes.items():
+        if isinstance(axis, Range):
+            raise race_error(
+                f"--vary {name}: a range requires --trials", "add --trials N to sample N trials"
+            )
+        lists.append(axis)
+    count = len(templates) * math.prod(map(len, lists))
+    if count > TRIALS_MAX:
+        raise race_error(
+            f"the race would have {count:,} trials, but the limit is {TRIALS_MAX:,}",
+            "vary fewer values, or add --trials N to sample from them",
+        )
+    return [
+        template.fill(number, dict(zip(axes, row, strict=True)))
+        for number, (template, row) in enumerate(product(templates, product(*lists)), 1)
+    ]
 
 
 def _fill(template: str, values: Mapping[str, str], quote: Callable[[str], str] = str) -> str:

@@ -53,7 +53,10 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
         raise _mismatch(race, f"it used --name {prefix}")
     earlier = {trial.name: trial for trial in race.result.trials}
     earlier |= {name: saved.result for name, saved in race.trials.items()}
-    specs = _number_trials(config, sorted(earlier.values(), key=_number))
+    if config.search is None:
+        specs = _number_trials(config, sorted(earlier.values(), key=_number))
+    else:
+        specs = _sampled_trials(config, [saved.result for saved in race.trials.values()])
     kept: set[str] = set()
     trials: dict[str, SavedTrial] = {}
     for name, saved in race.trials.items():
@@ -116,6 +119,19 @@ def _number_trials(config: RaceConfig, earlier: list[TrialResult]) -> dict[int, 
     numbers.update(zip(added, count(_number(earlier[-1]) + 1)))
     specs = (spec.template.fill(numbers[spec.number], spec.parameters) for spec in config.trials)
     return {spec.number: spec for spec in specs}
+
+
+def _sampled_trials(config: RaceConfig, started: list[TrialResult]) -> dict[int, TrialSpec]:
+    """Returns the trials by number. Those that reported a value keep their parameters."""
+    specs = {spec.number: spec for spec in config.trials}
+    for trial in started:
+        number = _number(trial)
+        if number in specs and (trial.reports or trial.state == "finished"):
+            if same := _as_trial(specs[number], trial):
+                specs[number] = same
+            else:
+                del specs[number]
+    return specs
 
 
 def _unlisted_spec(config: RaceConfig, race: SavedRace, trial: TrialResult) -> TrialSpec:

@@ -9,10 +9,11 @@ from maxwell.race.diagnostics import race_warnings
 from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.result import Ending, Improvement, RaceResult
 from maxwell.race.resume import History
+from maxwell.race.sampler import Observation, Sampler
 from maxwell.race.trial_history import TrialHistory
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from maxwell.race.config import RaceConfig
     from maxwell.race.policy import Policy
@@ -51,6 +52,8 @@ class RaceState:
             for trial in trials
         }
         self._active: dict[str, TrialHistory] = {}
+        used = (trial.spec.parameters for trial in trials if trial.spec.parameters)
+        self._sampler = config.search and Sampler(config.search, used)
         self._smoothers: dict[str, ValueSummary] = {}
         for number, trial in enumerate(trials):
             if (saved := history.trials.get(trial.name)) is None:
@@ -63,10 +66,19 @@ class RaceState:
 
     def begin(self, trial: Trial) -> None:
         """Opens an attempt, unless one is open. Call this before each turn."""
+        if self._sampler is not None and not trial.spec.parameters:
+            parameters = self._sampler.propose(self._observations())
+            trial.spec = trial.spec.template.fill(trial.spec.number, parameters)
         if trial.name not in self._active:
             self._smoothers.pop(trial.name, None)
             self._active[trial.name] = self._histories[trial.name]
             self._active[trial.name].start()
+
+    def _observations(self) -> Iterator[Observation]:
+        for trial in self.trials:
+            score = self._histories[trial.name].values.score(self._config.rank_by)
+            if math.isfinite(score) or trial.progress.is_done:
+                yield Observation(trial.spec.parameters, score)
 
     def settle(self) -> None:
         """Saves the result of each trial that has ended."""
@@ -159,6 +171,8 @@ class RaceState:
             self.ending = "interrupted" if self.ending == "interrupted" else "target"
 
     def collect_warnings(self) -> None:
+        if self.improvements:
+            self._warnings.pop("no match", None)
         for kind, text in race_warnings(self._config, self.started):
             self.warn(kind, text)
         for trial in self.started:

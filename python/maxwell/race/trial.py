@@ -65,7 +65,7 @@ class Trial:
 
     def __init__(self, name: str, spec: TrialSpec, context: TrialContext) -> None:
         self.name: Final = name
-        self.spec: Final = spec
+        self.spec = spec
         self.progress: Final = Progress()
         self.reader = MetricReader(context.config.pattern, context.config.sign)
         self.submitting: Final = asyncio.Lock()

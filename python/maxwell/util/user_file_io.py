@@ -57,6 +57,16 @@ def read_file(path: Path, bytes_max: int) -> bytes:
         return data
 
 
+def read_stream(path: Path, bytes_max: int) -> bytes:
+    """Like `read_file`, but also reads a pipe, socket or terminal to its end."""
+    descriptor = _own_descriptor(path)  # A socket or another user's pipe cannot be opened again.
+    with open(path if descriptor is None else descriptor, "rb", closefd=descriptor is None) as file:
+        data = file.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise OSError(errno.EFBIG, f"larger than {size_text(bytes_max)}", str(path))
+    return data
+
+
 def size_text(size: int) -> str:
     """Formats a byte count in the largest binary unit that divides it exactly.
 

@@ -51,15 +51,23 @@ EXIT_INTERRUPTED: Final = 130
 @click.option(
     "--minimize",
     metavar="REGEX",
-    help=r"Pattern whose only group captures the value to minimize, such as 'loss=(\S+)'.",
+    help=r"Pattern whose only group captures the value to minimize, such as 'val_loss=(\S+)'.",
 )
 @click.option("--maximize", metavar="REGEX", help="Pattern that captures the value to maximize.")
 @click.option(
     "--vary",
     multiple=True,
     metavar="NAME=A,B",
-    help="Values for the {NAME} placeholder. Every combination is a trial.",
+    help="Values for the {NAME} placeholder. Every combination is a trial. With --trials, also a "
+    "range: uniform(LOW,HIGH), loguniform, int or logint.",
 )
+@click.option("--trials", type=int, metavar="N", help="Sample N trials from the values of --vary.")
+@click.option(
+    "--sampler",
+    type=click.Choice(["random", "tpe", "gp"]),
+    help="How --trials samples. Optuna's tpe and gp learn from earlier trials.  [default: random]",
+)
+@click.option("--seed", type=int, metavar="N", help="Seed of the sampler.  [default: 0]")
 @click.option(
     "--commands",
     type=click.Path(path_type=Path, allow_dash=True),
@@ -247,7 +255,7 @@ class _Display:
         is_live = self._is_shown and console.is_terminal and not console.is_dumb_terminal
         self._screen = Screen(console) if is_live else None
         self._is_quiet = settings.quiet
-        self._warned = 0
+        self._warned: set[str] = set()
         self._leader: str | None = None
 
     def update(self, result: RaceResult) -> None:
@@ -269,10 +277,11 @@ class _Display:
             print_note(f"maxwell: {text}")
 
     def warn(self, result: RaceResult) -> None:
-        for text in result.warnings[self._warned :]:
-            self.clear()
-            print_warning(text)
-        self._warned = len(result.warnings)
+        for text in result.warnings:
+            if text not in self._warned:
+                self._warned.add(text)
+                self.clear()
+                print_warning(text)
 
     def clear(self) -> None:
         if self._screen is not None:
