@@ -14,16 +14,14 @@ import maxwell
 from conformance.deployment import cli, spawn, terminate
 from maxwell.api.state_dir import read_connection_info
 from maxwell.race.cleanup import KILL_REASON
+from maxwell.race.job import PAUSE_BID
 from support.program import await_true
 
 TRIAL = """
 trap '' TERM
 [ -e "$1/finish" ] && echo loss=1 && exit 0
 touch "$1/$$.pid"
-while :; do
-    i=0; while [ $i -lt 5000 ]; do i=$((i+1)); done
-    echo loss=5
-done
+while :; do sleep 0.1; done
 """
 SLOW = pytest.mark.slow
 
@@ -44,7 +42,7 @@ class Scenario:
         (project / "trial.sh").write_text(TRIAL)
         environ = {"MAXWELL_NODE": "", "TMPDIR": str(self.temporary)}
         self.options = {"cwd": project, "environ": environ}
-        self.flags = ["--name", self.name, "--out", root / "out", "--parallel", 1]
+        self.flags = ["--name", self.name, "--out", root / "out", "--parallel", 2]
         if mode_name != "command":
             self.node = stack.enter_context(maxwell.connect_sync(mode.home.state))
             self.flags += ["--node", mode.home.state, *["--carry"] * (mode_name == "cluster")]
@@ -55,7 +53,6 @@ class Scenario:
         return (*race, *self.flags, *flags, *trials)
 
     def start(self, processes=2):
-        """With one slot, the first trial is paused when the second starts."""
         self.controller = spawn(
             *self.arguments(), stdout=subprocess.DEVNULL, process_group=0, **self.options
         )
@@ -66,6 +63,12 @@ class Scenario:
             return len(self.pids()) >= processes
 
         await_true("the jobs have started", have_started)
+
+    def pause_first(self):
+        """Pauses a trial as the race would, so that no scenario depends on the rule."""
+        job = self.node.process(f"{self.name}-1")
+        await_true("the trial is listed as started", lambda: job.info().state != "pending")
+        job.bid(price=PAUSE_BID)
 
     def kill(self):
         os.killpg(self.controller.pid, signal.SIGKILL)
@@ -108,6 +111,8 @@ def test_temporary_node_goes_away(race):
     race.start()
     (state,) = race.temporary.glob("maxwell-private-*")
     daemon = read_connection_info(state).pid
+    with maxwell.connect_sync(state) as race.node:
+        race.pause_first()
     race.kill()
     await_true("the node is gone", lambda: not (race.pids() or is_alive(daemon) or state.exists()))
 
@@ -120,6 +125,7 @@ def test_jobs_are_killed_and_the_account_is_closed(race):
     accounts = race.accounts()
     race.start()
     assert race.accounts() > accounts
+    race.pause_first()
     race.kill()
     race.await_cleanup()
     assert race.accounts() == accounts

@@ -66,8 +66,7 @@ def _race(plan: Plan) -> Bill:
                 node=node.address.socket,
                 job={"env": ENVIRONMENT},
             )
-            cpu_uj = sum(job.energy_uj for job in node.processes(ended=True))
-    return Bill(cpu_uj, result.energy_uj - cpu_uj, result.ending == "target")
+    return Bill(result.energy_uj - result.rent_uj, result.rent_uj, result.ending == "target")
 
 
 def _asha(plan: Plan) -> Bill:
