@@ -219,3 +219,10 @@ def test_journal_continues_after_any_cut_and_rejects_damage(tmp_path):
         file.write_bytes(whole + random.randbytes(size) + b"\n")
         with pytest.raises(ConfigError, match="line 4 is damaged"):
             list(journal.read())
+
+
+def test_more_sampled_trials_are_added(race, tmp_path):
+    first = race(COUNTED, vary={"n": "uniform(1,2)"}, trials=2)
+    second = race(COUNTED, vary={"n": "uniform(1,2)"}, trials=4)
+    assert all(trial in second.trials for trial in first.trials)
+    assert len(starts(tmp_path)) == len(set(starts(tmp_path))) == 4

@@ -57,6 +57,7 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
         specs = _number_trials(config, sorted(earlier.values(), key=_number))
     else:
         specs = _sampled_trials(config, [saved.result for saved in race.trials.values()])
+    commands = list({id(spec.template): spec for spec in config.trials}.values())
     kept: set[str] = set()
     trials: dict[str, SavedTrial] = {}
     for name, saved in race.trials.items():
@@ -65,7 +66,7 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
             trial = replace(trial, state="stopped", reason="the race was killed")
         trials[name] = dataclasses.replace(saved, result=trial)
         if (spec := specs.get(_number(trial))) is None:
-            spec = specs[_number(trial)] = _unlisted_spec(config, race, trial)
+            spec = specs[_number(trial)] = _unlisted_spec(commands, race, trial)
             kept.add(name)
         elif (
             trial.state == "finished" and spec.judge and (saved.needs_score or trial.value is None)
@@ -134,15 +135,15 @@ def _sampled_trials(config: RaceConfig, started: list[TrialResult]) -> dict[int,
     return specs
 
 
-def _unlisted_spec(config: RaceConfig, race: SavedRace, trial: TrialResult) -> TrialSpec:
+def _unlisted_spec(commands: list[TrialSpec], race: SavedRace, trial: TrialResult) -> TrialSpec:
     """Describes a trial that is no longer listed. Its value must come from a listed command."""
     if trial.value is None:
-        return config.trials[0]._replace(number=_number(trial), parameters=trial.parameters)
-    for spec in config.trials:
+        return commands[0]._replace(number=_number(trial), parameters=trial.parameters)
+    for spec in commands:
         if same := _as_trial(spec, trial):
             return same
     where = "" if trial.directory is None else f" in {trial.directory}"
-    raise _mismatch(race, f"{trial.name} ran `{trial.command}`{where}, which this race cannot")
+    raise _mismatch(race, f"{trial.name} ran `{trial.command}`{where}, which no command matches")
 
 
 def _as_trial(spec: TrialSpec, trial: TrialResult) -> TrialSpec | None:
