@@ -41,11 +41,14 @@ REMOTE_PAGE = "guides/remote-access.md"
 """The page assumes a remote daemon."""
 GRANT_PAGE = "guides/grants.md"
 """The page assumes a daemon that can pay for model calls."""
+RACE_PAGE = "guides/races.md"
+"""The page assumes no `MAXWELL_NODE`, so that each race starts a temporary node."""
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 
 EXTENDED = {
     GRANT_PAGE,
     NODE_PAGE,
+    RACE_PAGE,
     "guides/rewards.md",
     "guides/proofs.md",
     "guides/audit.md",
@@ -109,6 +112,8 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
     environment = user_environment(Path(sys.executable).parent, home)
     # Packages that a page installs are already present, so pip needs no index.
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
+    if page == RACE_PAGE:
+        del environment["MAXWELL_NODE"]
     with ExitStack() as stack:
         if page == GRANT_PAGE:
             provider = stack.enter_context(serving())
