@@ -8,7 +8,6 @@ import os
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -183,7 +182,6 @@ class Race:
                 await stack.enter_async_context(watch_race(node, footprint))
             account = RaceAccount(node, footprint.account, None if config.account else funds_uj)
             sizes = await _node_sizes(node, config)
-            config = _fit_to_gpus(config, sizes)
             outputs = run_dir and OutputFiles(run_dir)
             store = run_dir and RaceStore(run_dir, saved)
 
@@ -198,18 +196,12 @@ class Race:
                 node,
                 account,
                 prefix=footprint.prefix,
-                slots=config.parallel or _count_slots(config, sizes),
+                slots=_count_slots(config, sizes),
                 outputs=outputs,
                 on_update=publish,
                 history=history,
                 store=store,
             )
-            if config.resident < min(self._config.resident, len(config.trials)):
-                controller.warn(
-                    "gpus",
-                    f"--gpus: the cards hold only {config.resident} of {len(config.trials)} trials "
-                    "at once, so a later trial starts only when another exits or is stopped",
-                )
             if saved is not None:
                 _announce_resume(controller, config, history, on_notice)
             if self._is_interrupted:
@@ -294,19 +286,13 @@ async def _node_sizes(node: AsyncNode, config: RaceConfig) -> list[_ClusterNode]
     return [_ClusterNode("up", info.cells, info.usable_gpus)]
 
 
-def _fit_to_gpus(config: RaceConfig, sizes: Sequence[_ClusterNode]) -> RaceConfig:
-    """Limits the resident trials to those that can have cards, which a paused trial keeps."""
-    if not (gpus := config.job.get("gpus")):
-        return config
-    # Without enough cards, the node refuses the first trial and says why.
-    places = max(1, sum(size.gpus // gpus for size in sizes))
-    return replace(config, resident=min(config.resident, places))
-
-
 def _count_slots(config: RaceConfig, sizes: Sequence[_ClusterNode]) -> int:
-    """Returns how many trials fit on the cores."""
-    cores = config.job.get("cores") or 1
-    return max(1, sum(1 if cores == "all" else size.cells // cores for size in sizes))
+    """Returns how many trials run at once: as requested or as the cores allow, if cards do."""
+    cores, gpus = config.job.get("cores") or 1, config.job.get("gpus")
+    slots = config.parallel or sum(1 if cores == "all" else size.cells // cores for size in sizes)
+    if gpus:
+        slots = min(slots, sum(size.gpus // gpus for size in sizes))
+    return max(1, slots)  # If no trial fits, the node refuses the first and says why.
 
 
 def _check_local_files(config: RaceConfig) -> None:

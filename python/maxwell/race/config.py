@@ -64,6 +64,10 @@ class RaceOptions(TypedDict, total=False):
     """The maximum number of trials that run at once; enough to fill the cores if omitted."""
     resident: int | None
     """The maximum number of trials in memory, running or paused; 64 if omitted."""
+    exclusive: bool
+    """Whether to stop weak trials instead of pausing them. `parallel` then defaults to 1."""
+    min_reports: int | None
+    """The number of values that a trial reports before it can be stopped as unpromising."""
     warm_up: str | None
     """The energy that a trial may use before its first value; by default 25 % of the budget."""
     duration: str | None
@@ -98,6 +102,8 @@ class RaceConfig:
     judge_timeout: str
     parallel: int | None
     resident: int
+    may_pause: bool
+    min_reports: int
     warm_up_uj: int
     duration_ns: int | None
     trial_energy_max_uj: int
@@ -143,7 +149,9 @@ def race_config(
         sign=-1 if minimize is None else 1,
         target=options.get("target"),
         judge_timeout=judge_timeout,
-        parallel=options.get("parallel"),
+        parallel=options.get("parallel") or (1 if options.get("exclusive") else None),
+        may_pause=not (options.get("exclusive") or job.get("gpus")),
+        min_reports=options.get("min_reports") or 0,
         resident=options.get("resident") or RESIDENT_DEFAULT,
         warm_up_uj=parse_energy_uj(warm_up, what="--warm-up") if warm_up else budget_uj // 4,
         duration_ns=parse_duration_ns(duration, what="--timeout") if duration else None,
@@ -158,6 +166,7 @@ def race_config(
         job=job,
     )
     _require(config.rank_by in get_args(RankBy), "--rank-by: expected best, last or median")
+    _require(config.min_reports >= 0, "--min-reports must not be negative")
     _require(config.warm_up_uj > 0, "--warm-up must be positive")
     _require(config.duration_ns != 0, "--timeout must be positive")
     return config

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import GPU_FLOAT_UJ
@@ -17,12 +18,12 @@ from maxwell.race.state import RaceState, rank
 from maxwell.race.trial import POLL_INTERVAL_S, Trial, TrialContext
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from maxwell.client.aio import AsyncNode
     from maxwell.race.config import RaceConfig
     from maxwell.race.funding import RaceAccount
-    from maxwell.race.policy import Turn
+    from maxwell.race.policy import Stop, Turn
     from maxwell.race.result import Ending, RaceResult
     from maxwell.race.resume import History
     from maxwell.race.store import RaceStore
@@ -74,15 +75,26 @@ class RaceController:
         self._node = node
         self._account = account
         self._slots = min(slots, config.resident, len(config.trials))
+        self._places = config.resident if config.may_pause else self._slots
         self._on_update = on_update
         # Paused trials keep their balances, which should total at most a quarter of the budget.
-        share_uj = config.budget_uj // (4 * min(len(config.trials), config.resident))
+        share_uj = config.budget_uj // (4 * min(len(config.trials), self._places))
         low_uj, high_uj = FUNDS_UJ_RANGE
         self._funds_uj = min(max(low_uj, share_uj), high_uj, config.budget_uj // 4)
         self._step_uj = min(STEP_UJ_MAX, config.budget_uj // STEPS_MIN)
         context = TrialContext(config, node, account.name, self._funds_uj, outputs)
         self._trials = [Trial(f"{prefix}-{spec.number}", spec, context) for spec in config.trials]
-        self._policy = Policy([trial.progress for trial in self._trials], step_uj=self._step_uj)
+        is_judged = any(spec.judge is not None for spec in config.trials)
+        self._policy = Policy(
+            [trial.progress for trial in self._trials],
+            step_uj=self._step_uj,
+            budget_uj=config.budget_uj,
+            target=None if config.target is None else config.sign * config.target,
+            min_reports=config.min_reports,
+            may_pause=config.may_pause,
+            may_restart=not is_judged,
+            is_judged=is_judged,
+        )
         self._state = RaceState(config, self._trials, self._policy, history, store)
         self._turns: dict[int, asyncio.Task[None]] = {}
         self._short_surveys = 0
@@ -95,11 +107,13 @@ class RaceController:
         surveyed_s = -math.inf
         try:
             while self._state.ending is None:
-                if time.monotonic() - surveyed_s >= SURVEY_INTERVAL_S:
+                if is_due := time.monotonic() - surveyed_s >= SURVEY_INTERVAL_S:
                     await self._survey()
                     surveyed_s = time.monotonic()
+                    self._measure_rent(surveyed_s - started_s)
                 self._check_limits(time.monotonic() - started_s)
-                await self._assign_turns()
+                if is_due or not self._turns or any(task.done() for task in self._turns.values()):
+                    await self._assign_turns()
                 if self._turns:
                     await asyncio.wait(
                         self._turns.values(),
@@ -137,10 +151,19 @@ class RaceController:
         ):
             self.end("no_values")
 
+    def _measure_rent(self, elapsed_s: float) -> None:
+        """Tells the policy how a typical trial's rent compares with the race's rate of effort."""
+        started = self._state.started
+        statuses = [trial.job.status for trial in started if trial.job and trial.is_resident]
+        rents_uj_per_s = [1_000 * s.rent_credits / s.age_ms for s in statuses if s.age_ms]
+        effort_uj = sum(trial.progress.effort_uj for trial in started)
+        if rents_uj_per_s and effort_uj:
+            self._policy.update_costs(rent_ratio=median(rents_uj_per_s) * elapsed_s / effort_uj)
+
     # Turns.
 
     async def _assign_turns(self) -> None:
-        """Replaces completed turns, and pauses the trials that did not get another."""
+        """Replaces completed turns, and pauses or stops the trials that did not get another."""
         completed = [number for number, task in self._turns.items() if task.done()]
         for number in completed:
             self._turns.pop(number).result()
@@ -148,38 +171,64 @@ class RaceController:
         if self._state.ending is not None:
             return
         await self._give_up()
-        assigned: list[Trial] = []
-        idle = {number for number in self._turns if stopping.is_idle(self._trials[number])}
-        idle |= {number for number in self._turns if self._trials[number].awaits_gpus}
-        while len(self._turns) - len(idle) < self._slots and (turn := await self._next_turn(idle)):
-            assigned.append(self._trials[turn.trial])
-            self._begin(turn)
-        running = [*assigned, *(self._trials[number] for number in self._turns)]
-        for number in completed:
+        turns, stops = self._plan()
+        running = [self._trials[number] for number in (*turns, *self._turns)]
+        for number, turn in turns.items():
             trial = self._trials[number]
-            if number not in self._turns and trial.is_resident:
+            trial.turn = turn
+            if trial.job is not None and not turn.restarts:
+                self._begin(turn)
+        for trial in (self._trials[number] for number in completed):
+            if trial not in running and trial.is_resident and self._config.may_pause:
                 reason = pause_reason(trial, self._policy.best, self._config.sign, running)
                 await trial.pause(reason, self._state.used_uj)
-        if not self._turns:
+        # A new trial may need the memory, cards or ports that these hold until they exit.
+        await asyncio.gather(*(self._stop(self._trials[n], reason) for n, reason in stops))
+        for number, turn in turns.items():
+            if number not in self._turns and self._state.ending is None:
+                self._start(turn, is_alone=self._count_resident(turns) == 1)
+        if not (self._turns or turns):
             self.end("budget" if self._is_out_of_funds else "finished")
 
-    async def _next_turn(self, idle: set[int]) -> Turn | None:
-        """Asks the policy for a turn, and makes room if that starts a new trial."""
-        resident = sum(not trial.progress.is_done for trial in self._state.started)
-        is_full = resident >= self._config.resident or (resident and not self._has_free_memory)
-        evicted = self._worst_stalled() if is_full else None
-        may_start = not self._is_out_of_funds and (not is_full or evicted is not None)
-        may_start = may_start and not any(self._trials[number].awaits_gpus for number in idle)
-        turn = self._policy.next_turn(self._turns, idle=idle, may_start=may_start)
-        if turn is not None and self._trials[turn.trial].turn is None:
-            self._state.started.append(self._trials[turn.trial])
-            if evicted is not None:
-                await evicted.stop("it had stalled, and a new trial needed its place in memory")
-        return turn
+    def _plan(self) -> tuple[dict[int, Turn], list[Stop]]:
+        """Asks the policy for the turns that fill the free slots, and for the trials to stop."""
+        pending = {number for number in self._turns if self._trials[number].awaits_gpus}
+        idle = pending | {n for n in self._turns if stopping.is_idle(self._trials[n])}
+        may_start = not (self._is_out_of_funds or pending)
+        turns: dict[int, Turn] = {}
+        stops: list[Stop] = []
+        while len(running := {*self._turns, *turns}) - len(idle) < self._slots:
+            resident = self._count_resident(turns)
+            is_full = resident >= self._places or (resident > 0 and not self._has_free_memory)
+            stopped = self._policy.stops(running, is_full=is_full and may_start)
+            stops += stopped
+            has_room = not is_full or bool(stopped)
+            turn = self._policy.next_turn(running, idle=idle, may_start=may_start and has_room)
+            if turn is None:
+                break
+            turns[turn.trial] = turn
+        return turns, stops
+
+    def _count_resident(self, planned: Iterable[int]) -> int:
+        trials = {*self._state.started, *(self._trials[number] for number in planned)}
+        return sum(not trial.progress.is_done for trial in trials)
+
+    def _start(self, turn: Turn, *, is_alone: bool) -> None:
+        trial = self._trials[turn.trial]
+        if not turn.restarts:
+            self._state.started.append(trial)
+        elif not trial.reset():
+            return
+        trial.started_beside_others = not is_alone
+        self._begin(turn)
+
+    async def _stop(self, trial: Trial, reason: str) -> None:
+        await trial.stop(reason)
+        self._state.record(trial)
+        self._state.settle()
 
     def _begin(self, turn: Turn) -> None:
         trial = self._trials[turn.trial]
-        trial.turn = turn
         self._state.begin(trial)
         self._turns[turn.trial] = asyncio.create_task(self._run_turn(trial, turn))
 
@@ -202,6 +251,7 @@ class RaceController:
                 await self._judge(trial)
                 judged_uj = trial.progress.effort_uj
             trial.progress.is_done |= has_exited
+            trial.progress.has_finished = has_exited and trial.has_succeeded
             if turn.is_over(trial.progress):
                 return
 
@@ -241,14 +291,15 @@ class RaceController:
     async def _give_up(self) -> None:
         leader, warm_up_uj = self._state.leader, self._config.warm_up_uj
         idle = [t for n in self._turns if stopping.is_idle(t := self._trials[n]) and not t.judge]
+        is_contended = not self._config.may_pause and self._policy.has_queued
         for trial in (*self._paused(), *idle):
-            # While a target is unmet, even a stalled trial is worth the rest of the budget.
-            is_stalled = self._config.target is None and self._is_stalled(trial)
+            is_tested = trial.progress.reports >= max(1, self._config.min_reports)
+            is_stalled = is_contended and is_tested and self._is_stalled(trial)
             reason = stopping.reason_to_give_up(
                 trial, leader, is_stalled=is_stalled, warm_up_uj=warm_up_uj
             )
             if reason and not trial.has_exited:
-                await trial.stop(reason)
+                await self._stop(trial, reason)
 
     async def _survey(self) -> None:
         """Refreshes paused trials, keeps the running ones funded and publishes the state."""
@@ -292,7 +343,7 @@ class RaceController:
         if worst is None:
             self._is_out_of_funds = True
             worst = max([*self._paused(), *blocked], key=rank)
-        await worst.stop("the race's remaining budget could not pay for it")
+        await self._stop(worst, "the race's remaining budget could not pay for it")
 
     async def _is_exhausted(self) -> bool:
         return await self._account.is_exhausted(self._funds_uj)

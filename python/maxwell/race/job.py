@@ -96,6 +96,11 @@ class Job:
         ):
             self.status = replace(status, used_uj=max(status.used_uj, self.status.used_uj))
 
+    async def sleep(self, timeout_s: float, wake: asyncio.Future[None]) -> None:
+        """Waits until `wake` is done, the job's output ends or the time is up."""
+        events = [wake] if self._follower.done() else [wake, self._follower]
+        await asyncio.wait(events, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+
     async def refresh(self) -> None:
         """Fetches the status. Once the job has exited, also waits for the rest of its output."""
         if not self.has_exited:

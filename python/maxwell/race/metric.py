@@ -28,6 +28,7 @@ _REDRAW_MARK: Final = "\x08"
 _ESCAPE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _CURSOR_UP: Final = re.compile(r"\x1b\[\d*[AF]")
 """Nested progress bars redraw with this instead of a carriage return."""
+_ERROR: Final = re.compile(r"(?:error|exception|fatal): +\S", re.IGNORECASE)
 _NUMBER: Final = re.compile(
     r"""
     (?: [A-Za-z_][\w.]*\( | ["'\[(] )*   # tensor(, np.float64( or a quote
@@ -71,6 +72,7 @@ class MetricReader:
     Attributes:
         lines: the number of non-empty lines read, without redraws.
         last_line: the start of the latest non-empty line.
+        error_line: the same for the latest error message, unless a value followed it.
         unreadable: the first captured text that was not a number.
         ambiguous_line: the first line on which the pattern captured different numbers.
     """
@@ -84,7 +86,7 @@ class MetricReader:
         self._count = 0
         self._redrawn_text: str | None = None
         self.lines = 0
-        self.last_line = ""
+        self.last_line = self.error_line = ""
         self.unreadable: str | None = None
         self.ambiguous_line: str | None = None
 
@@ -103,6 +105,10 @@ class MetricReader:
         for splitter in self._splitters.values():
             for line in splitter.finish():
                 self._read_line(line)
+
+    def has_pending(self, count: int, target: float) -> bool:
+        """Returns whether `take_values` has at least `count` values, or one within `target`."""
+        return len(self._values) >= count or any(-math.inf < v <= target for v in self._values)
 
     def take_values(self) -> list[float]:
         """Returns the values read since the previous call."""
@@ -136,6 +142,8 @@ class MetricReader:
                 hint="write a pattern without nested repetition",
             ) from error
         if not captures:
+            if _ERROR.search(line):
+                self.error_line = self.last_line
             return
         value = parse_value(captures[-1])
         if value is None:
@@ -152,6 +160,7 @@ class MetricReader:
 
     def _add(self, value: float) -> None:
         self._count += 1
+        self.error_line = ""
         self._curve.append(value)
         if self._count > CURVE_VALUES_MAX and len(self._curve) > _CURVE_TAIL + 1:
             older = slice(-_CURVE_TAIL - 2, -_CURVE_TAIL)

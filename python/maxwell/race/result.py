@@ -96,6 +96,8 @@ class RaceResult(msgspec.Struct, frozen=True, kw_only=True):
     """All trials, best first."""
     improvements: tuple[Improvement, ...]
     warnings: tuple[str, ...]
+    failure_summary: str | None = None
+    """The warning that most trials failed, or some lacked a resource, with the likely cause."""
     footprint: Footprint | None = None
     """The account and job names of the latest run, for cleaning up after a crash."""
 

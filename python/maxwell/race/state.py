@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from maxwell.race.diagnostics import race_warnings
+from maxwell.race.failures import failure_summary
 from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.result import Ending, Improvement, RaceResult
 from maxwell.race.resume import History
@@ -95,6 +96,8 @@ class RaceState:
         winner = self.result().winner if self._config.rank_by == "best" else None
         if winner and (text := outlier_warning(winner, values, self._config.sign)):
             self.warn("outlier", text)
+        if text := failure_summary(self.result().trials, {t.name: t for t in self.trials}):
+            self.warn("failures", text)
 
     def end(self, ending: Ending) -> None:
         """Sets the ending, unless there is one."""
@@ -125,6 +128,7 @@ class RaceState:
             trials=ranking,
             improvements=tuple(self.improvements),
             warnings=tuple(self._warnings.values()),
+            failure_summary=self._warnings.get("failures"),
         )
 
     @property

@@ -1,4 +1,4 @@
-"""Decides which trials to give up on, and whether there is room for another."""
+"""Decides when to give up on silent and idle trials, and whether there is room for another."""
 
 from __future__ import annotations
 
@@ -18,11 +18,6 @@ IDLE_TIMEOUT_S: Final = 30.0
 """How long a trial may sleep without output before it counts as idle."""
 MODEL_CALL_TIMEOUT_S: Final = 600.0
 """The same for a trial that calls models, because one call can take minutes."""
-FAIR_CHANCE_DIVISOR: Final = 4
-"""A stalled trial gets at least a quarter of the effort that the best trial took."""
-JUDGED_FAIR_CHANCE_DIVISOR: Final = 2
-"""A judged trial gets half, because an agent's score rises in few large steps."""
-FAIR_CHANCE_REPORTS: Final = 5
 SILENT_SUCCESSES_MAX: Final = 3
 SILENT_EXITS_MAX: Final = 20
 MEMORY_HEADROOM: Final = 2
@@ -36,22 +31,18 @@ def is_idle(trial: Trial) -> bool:
 
 
 def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_uj: int) -> str:
-    """Returns why a trial should get no more turns, or an empty string."""
+    """Returns why a silent or idle trial should get no more turns, or an empty string.
+
+    `is_stalled` says whether it has stalled while it holds a resource that queued trials need.
+    """
     progress = trial.progress
     counted_uj = progress.effort_uj if trial.asleep_s >= IDLE_TIMEOUT_S else trial.metered_uj
     if not math.isfinite(progress.best) and counted_uj >= warm_up_uj:
         effort = effort_text(trial, progress.effort_uj)
         return f"it reported no finite value in {effort} (see --warm-up)"
-    if not (leader.progress.is_done and math.isfinite(leader.score)):
-        return ""
-    if is_idle(trial):
+    is_beaten = leader.progress.is_done or (is_stalled and trial is not leader)
+    if is_beaten and math.isfinite(leader.score) and is_idle(trial):
         return f"it was idle for {seconds(trial.idle_s)}, and {leader.name} has the best value"
-    # A leader that never improved says nothing about how much effort a result takes.
-    is_comparable = leader.progress.has_improved and progress.reports >= FAIR_CHANCE_REPORTS
-    divisor = FAIR_CHANCE_DIVISOR if trial.spec.judge is None else JUDGED_FAIR_CHANCE_DIVISOR
-    had_chance = divisor * progress.effort_uj >= leader.progress.effort_uj
-    if is_comparable and is_stalled and had_chance:
-        return f"it was not on course to beat {leader.name}, which has exited"
     return ""
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.api.log_files import STDOUT
 from maxwell.observe.status_text import exit_text
+from maxwell.race.config import BUDGET_UJ_MIN
 from maxwell.race.job import Job
 from maxwell.race.metric import MetricReader
 from maxwell.race.progress import Progress
@@ -57,6 +58,7 @@ class Trial:
         is_held: whether the job's bid is lowered so that it gets no CPU time.
         is_scored: whether the judge has scored the trial since it last ran.
         was_refused: whether the account could not fund the latest submission.
+        started_beside_others: whether another trial was resident when this one started.
         idle_s: how long the trial has been allowed to run without output or energy use.
         last_value: the latest value, multiplied by the race's sign.
         judge_uj: the metered energy of the latest run of the judge.
@@ -75,14 +77,17 @@ class Trial:
         self.is_held = False
         self.is_scored = False
         self.was_refused = False
+        self.started_beside_others = False
         self.idle_s = 0.0
         self.last_value: float | None = None
         self.judge_uj = 0
         self.judge_problem = ""
         self._context = context
-        self._judges_metered_uj = self._judges_used_uj = self._judges_microusd = 0
+        self._retired_metered_uj = self._retired_used_uj = self._retired_microusd = 0
+        self._earlier_uj = self._earlier_microusd = 0
         self._idle_effort_uj = 0
         self._active_uj = 0
+        self._wake: asyncio.Future[None] | None = None
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_MAX)
         self._pause_count = 0
         self.stop_reason = ""
@@ -102,6 +107,11 @@ class Trial:
         return status is not None and status.outcome == "finished" and not status.exit_code
 
     @property
+    def error_line(self) -> str:
+        """The latest error message that the trial printed, if any."""
+        return self.reader.error_line if self.spec.judge is None else ""
+
+    @property
     def asleep_s(self) -> float:
         """The time that counts towards `progress.effort_uj` although it used no energy."""
         return self._idle_effort_uj / IDLE_EFFORT_UJ_PER_S
@@ -109,7 +119,7 @@ class Trial:
     @property
     def metered_uj(self) -> int:
         """The energy of the CPU time and model calls of the trial and its judge."""
-        return self._judges_metered_uj + (0 if self.job is None else self.job.metered_uj)
+        return self._retired_metered_uj + (0 if self.job is None else self.job.metered_uj)
 
     @property
     def needs_funds(self) -> bool:
@@ -133,7 +143,7 @@ class Trial:
     def used_uj(self) -> int:
         """Everything that the trial and its judge have paid for."""
         jobs = [job for job in (self.job, self.judge) if job is not None]
-        return self._judges_used_uj + sum(job.status.used_uj for job in jobs)
+        return self._retired_used_uj + sum(job.status.used_uj for job in jobs)
 
     @property
     def score(self) -> float:
@@ -153,10 +163,11 @@ class Trial:
             InsufficientEnergy: the account cannot fund a new job.
         """
         if self.job is None:
-            terms = self._terms(self.name, self._context.config.trial_energy_max_uj)
-            limit_microusd = self._context.config.trial_spend_max_microusd
-            if limit_microusd is not None:
-                terms["spend_max"] = format_cost(limit_microusd, exact=True)
+            config = self._context.config
+            terms = self._terms(self.name, config.trial_energy_max_uj - self._earlier_uj)
+            if (limit_microusd := config.trial_spend_max_microusd) is not None:
+                left_microusd = max(0, limit_microusd - self._earlier_microusd)
+                terms["spend_max"] = format_cost(left_microusd, exact=True)
             async with self.submitting:
                 node = self._context.node
                 self.job = await Job.submit(node, self.spec.argv, terms, self._on_output)
@@ -164,11 +175,27 @@ class Trial:
             await self.job.resume()
         self.is_held = self.is_scored = False
 
+    def reset(self) -> bool:
+        """Prepares a stopped trial to run again within its limits, and returns whether it can."""
+        config, job = self._context.config, self.job
+        is_spent = config.trial_energy_max_uj - self.used_uj < BUDGET_UJ_MIN
+        self.progress.is_done = job is None or self.has_succeeded or is_spent
+        if job is None or self.progress.is_done:
+            return False
+        self._retire(job)
+        self._earlier_uj, self._earlier_microusd = job.status.used_uj, job.cost_microusd
+        self.reader = MetricReader(config.pattern, config.sign)
+        self.job, self.stop_reason = None, ""
+        self._active_uj, self.idle_s = 0, 0.0
+        return True
+
     async def watch(self) -> None:
-        """Lets the trial run for one polling interval, then refreshes its status."""
+        """Refreshes the status after one polling interval, or once the turn has its values."""
         assert self.job is not None
         start_s, start_uj = time.monotonic(), self.job.metered_uj
-        await asyncio.sleep(POLL_INTERVAL_S)
+        self._wake = asyncio.get_running_loop().create_future()
+        self._wake_if_due()
+        await self.job.sleep(POLL_INTERVAL_S, self._wake)
         await self.job.refresh()
         status = self.job.status
         if status.state != "pending" and not status.paused:
@@ -180,6 +207,16 @@ class Trial:
             self._active_uj, self.idle_s = self.job.metered_uj, 0.0
         if self.job.has_exited and self.spec.judge is None:
             self.reader.finish()
+
+    def _wake_if_due(self) -> None:
+        if self._wake is None or self._wake.done() or self.turn is None or self.stop_reason:
+            return
+        config = self._context.config
+        # With another ranking, any number of values can pass the target without ending the race.
+        target = config.target if config.rank_by == "best" else None
+        count = max(1, self.turn.until_reports - self.progress.reports)
+        if self.reader.has_pending(count, -math.inf if target is None else config.sign * target):
+            self._wake.set_result(None)
 
     def take_progress(self) -> tuple[int, list[float]]:
         """Returns the effort and the values that `progress` does not include yet."""
@@ -244,12 +281,15 @@ class Trial:
         return [self.last_value]
 
     def _retire_judge(self) -> None:
-        """Adds the usage of an exited judge to the trial's totals."""
-        if (judge := self.judge) is not None:
-            self._judges_metered_uj += judge.metered_uj
-            self._judges_used_uj += judge.status.used_uj
-            self._judges_microusd += judge.cost_microusd
+        if self.judge is not None:
+            self._retire(self.judge)
             self.judge = None
+
+    def _retire(self, job: Job) -> None:
+        """Adds the usage of an exited job to the trial's totals."""
+        self._retired_metered_uj += job.metered_uj
+        self._retired_used_uj += job.status.used_uj
+        self._retired_microusd += job.cost_microusd
 
     async def stop(self, reason: str) -> None:
         """Kills the trial and its judge, and reads their remaining output."""
@@ -258,6 +298,9 @@ class Trial:
             self.stop_reason = self.stop_reason or reason
         async with self.submitting:
             await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
+        if self.has_succeeded:  # It reached its end before the signal did.
+            self.progress.has_finished = True
+            self.reader.finish()
 
     def result(self) -> TrialResult:
         state, reason = self._state()
@@ -271,7 +314,7 @@ class Trial:
             value=self._context.config.sign * self.score if math.isfinite(self.score) else None,
             reports=self.progress.reports,
             energy_uj=self.used_uj,
-            cost_microusd=self._judges_microusd + (self.job.cost_microusd if self.job else 0),
+            cost_microusd=self._retired_microusd + (self.job.cost_microusd if self.job else 0),
             exit_code=None if status is None else status.exit_code,
             cause=None if status is None else status.cause,
             reason=reason,
@@ -326,6 +369,7 @@ class Trial:
         self._store(self.name, stream, data)
         if self.spec.judge is None:
             self.reader.feed(stream, data)
+            self._wake_if_due()
 
     def _store(self, name: str, stream: int, data: bytes) -> None:
         if self._context.outputs is not None:

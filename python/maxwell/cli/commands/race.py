@@ -105,6 +105,18 @@ EXIT_INTERRUPTED: Final = 130
     help="Keep at most N trials in memory, running or paused.  [default: 64]",
 )
 @click.option(
+    "--exclusive",
+    is_flag=True,
+    help="Stop weak trials instead of pausing them, because they hold a port, lock or device. "
+    "--parallel then defaults to 1.",
+)
+@click.option(
+    "--min-reports",
+    type=int,
+    metavar="N",
+    help="Stop no trial as unpromising before it has reported N values.",
+)
+@click.option(
     "--warm-up",
     metavar="ENERGY",
     help="Energy that a trial may use before its first value.  [default: a quarter of the budget]",
@@ -219,6 +231,8 @@ def command(
         sys.stdout.write(result.to_json().decode())
     else:
         _print_result(result, run_dir, settings)
+    if result.failure_summary is not None:
+        print_warning(result.failure_summary)  # Last, where the ranking cannot hide it.
     return _exit_code(result)
 
 
@@ -278,7 +292,7 @@ class _Display:
 
     def warn(self, result: RaceResult) -> None:
         for text in result.warnings:
-            if text not in self._warned:
+            if text not in self._warned and text != result.failure_summary:
                 self._warned.add(text)
                 self.clear()
                 print_warning(text)
