@@ -72,11 +72,16 @@ def test_no_formula_is_broken_into_a_list() -> None:
 
 
 def test_fleet_how_to_examples_parse(tmp_path: Path) -> None:
-    """Steps 1 to 3 combine into a valid fleet file; step 4 is a separate one."""
-    first, rivals, sponsor, power, *_ = blocks("guides/fleets.md", "toml")
+    first, rivals, power, *_ = blocks("guides/fleets.md", "toml")
+    sponsor, *_ = blocks("guides/rewards.md", "toml")
     (tmp_path / "data").mkdir()
     # The rivals example is parsed separately: the page's budget does not cover its funds.
-    for text in (first, first + sponsor, rivals, power + first.partition("\n\n")[2]):
+    for text in (
+        first,
+        first + 'rewards = ["primes"]\n' + sponsor,
+        rivals,
+        power + first.partition("\n\n")[2],
+    ):
         tables = tomllib.loads(text, parse_float=Decimal)
         fleet = parse_fleet(tables, tmp_path, source=Source("page", text))
         assert fleet.processes
