@@ -127,6 +127,7 @@ def print_targeted(collections: dict[str, list[Task]], count: int, seeds: range)
         maxwell_race,
         partial(maxwell_race, may_pause=False),
         partial(maxwell_race, may_restart=False),
+        partial(maxwell_race, knows_target=False, budget_uj=count * TRIAL_UJ),
     )
     results = {
         name: [
@@ -178,7 +179,8 @@ def main() -> None:
     if args.draws < 1 or not all(3 <= count <= most for count in args.trials):
         parser.error(f"--draws must be positive, and --trials between 3 and {most}")
     print("With a target: ASHA's energy in trials, and Maxwell's relative to it")
-    print_row("", "trials", "ASHA", "Maxwell", "exclusive", "no restarts", "worst task", "missed")
+    variants = ("exclusive", "no restarts", "target unknown")
+    print_row("", "trials", "ASHA", "Maxwell", *variants, "worst task", "missed")
     for count in args.trials:
         print_targeted(collections, count, range(args.draws))
     print("\nWithout a target: mean energy in trials, and how often the best trial won")

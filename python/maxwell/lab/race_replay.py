@@ -100,6 +100,7 @@ def maxwell_race(
     *,
     may_pause: bool = True,
     may_restart: bool = True,
+    knows_target: bool = True,
     budget_uj: int | None = None,
 ) -> None:
     """Replays the turns, stops and restarts of a race with one slot."""
@@ -108,7 +109,7 @@ def maxwell_race(
         trials,
         step_uj=STEP_UJ,
         budget_uj=budget_uj,
-        target=search.target if math.isfinite(search.target) else None,
+        target=search.target if knows_target and math.isfinite(search.target) else None,
         may_pause=may_pause,
         may_restart=may_restart,
     )
