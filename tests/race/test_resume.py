@@ -1,6 +1,8 @@
 """Resuming races of real processes, and the files that make it possible."""
 
+import asyncio
 import csv
+import re
 import shutil
 import signal
 from pathlib import Path
@@ -154,6 +156,51 @@ def test_finished_trial_is_judged_without_running_again(race, tmp_path):
     assert (race(command, judge="cat score").best.value, starts(tmp_path)) == (4, ["1"])
 
 
+def test_finished_trial_stays_finished_if_its_judge_is_interrupted(race, tmp_path):
+    command, judge = "echo 1 >> starts", "[ -e hang ] && rm hang && exec sleep 1000; cat score"
+    race(command, judge=judge)
+    (tmp_path / "hang").touch()
+
+    def cancel_while_judging(_):
+        if not (tmp_path / "hang").exists():
+            raise asyncio.CancelledError
+
+    with pytest.raises(asyncio.CancelledError):
+        race(command, judge=judge, on_update=cancel_while_judging)
+    (tmp_path / "score").write_text("loss=4")
+    assert (race(command, judge=judge).best.value, starts(tmp_path)) == (4, ["1"])
+
+
+def edit_journal(directory, **fields):
+    journal = directory / "out/journal.jsonl"
+    for name, value in fields.items():
+        journal.write_text(re.sub(rf'"{name}":[^,}}]+', f'"{name}":{value}', journal.read_text()))
+
+
+def test_race_without_values_gets_a_new_warm_up(race, tmp_path):
+    race("cat score")
+    edit_journal(tmp_path, energy_uj=2_000_000_000)
+    (tmp_path / "score").write_text("loss=4")
+    assert race("cat score", budget="2200 J", warm_up="1 kJ").ending == "finished"
+
+
+def test_pruned_trial_restarts_last_and_only_for_a_target(race, tmp_path):
+    def to_run(**options):
+        commands = ("echo loss=2", "echo loss=1")
+        options |= {"commands": commands, "minimize": LOSS, "job": {"cwd": tmp_path}}
+        saved = SavedRace(RunDirectory(tmp_path / "out"))
+        config, history = plan_resume(race_config(None, "1 kJ", options), saved)
+        return [s.number for s in config.trials if f"{config.name}-{s.number}" not in history.kept]
+
+    race("echo loss=2")
+    edit_journal(tmp_path, state='"stopped"', reason='"any text"')
+    assert to_run() == [1, 2]
+    edit_journal(tmp_path, pruned="true")
+    assert (to_run(), to_run(target=0)) == ([2], [2, 1])
+    edit_journal(tmp_path, attempts=2)
+    assert to_run(target=0) == [2]
+
+
 def test_released_race_is_extended(race, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(Path(__file__).parents[1] / "released/aac8372/race", "out")
@@ -186,7 +233,7 @@ def test_rank_by_chooses_the_winner(race):
     curves = ("6 1 7 6 7 6", "5 5 5 5 5 5", "8 8 8 8 8 4")
     commands = [f"printf 'loss=%s\\n' {curve}" for curve in curves]
     for rank_by, value in (("best", 1), ("median", 5), ("last", 4)):
-        result = race(*commands, rank_by=rank_by)
+        result = race(*commands, rank_by=rank_by, min_reports=6)
         assert result.best.value == value
         assert any("outlier" in text for text in result.warnings) == (rank_by == "best")
 

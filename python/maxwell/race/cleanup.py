@@ -79,13 +79,11 @@ async def _locked(address: Address, footprint: Footprint) -> AsyncGenerator[int]
 
     The lock is an abstract socket, which leaves no file and lasts while any process has it open.
     """
-    node = os.path.realpath(address.socket) if address.socket else address.url
-    key = json.dumps([os.getuid(), node, footprint.account, footprint.prefix])
     deadline_s = time.monotonic() + LOCK_TIMEOUT_S
     with socket.socket(socket.AF_UNIX) as lock:
         while True:
             try:
-                lock.bind(f"\0maxwell-race-{hashlib.sha256(key.encode()).hexdigest()}")
+                lock.bind(_lock_name(address, footprint))
                 break
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
@@ -98,6 +96,17 @@ async def _locked(address: Address, footprint: Footprint) -> AsyncGenerator[int]
                 )
             await asyncio.sleep(_POLL_INTERVAL_S)
         yield lock.fileno()
+
+
+def _lock_name(address: Address, footprint: Footprint) -> str:
+    node = os.path.realpath(address.socket) if address.socket else address.url
+    key = json.dumps([os.getuid(), node, footprint.account, footprint.prefix])
+    return f"\0maxwell-race-{hashlib.sha256(key.encode()).hexdigest()}"
+
+
+def _may_exist(address: Address) -> bool:
+    """Returns False for a local node whose state directory was removed."""
+    return not address.socket or os.path.isdir(os.path.dirname(address.socket))
 
 
 async def _sweep(node: AsyncNode, footprint: Footprint) -> str | None:
@@ -124,7 +133,7 @@ async def _clean_up(address: Address, footprint: Footprint) -> None:
     """Sweeps until that succeeds twice, because a submission may still have been in flight."""
     successes = 0
     async with asyncio.timeout(RETRY_TIMEOUT_S), AsyncNode(address) as node:
-        while not address.socket or os.path.isdir(os.path.dirname(address.socket)):
+        while _may_exist(address):
             with suppress(NodeError):
                 successes += await _sweep(node, footprint) is None
             if successes == 2:

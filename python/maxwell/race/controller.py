@@ -147,7 +147,7 @@ class RaceController:
         if config.duration_ns is not None and elapsed_s * 1e9 >= config.duration_ns:
             self.end("duration")
         if not self._state.improvements and stopping.is_pattern_hopeless(
-            self._state.started, used_uj, config.warm_up_uj
+            self._state.started, sum(t.used_uj for t in self._state.started), config.warm_up_uj
         ):
             self.end("no_values")
 
@@ -222,8 +222,8 @@ class RaceController:
         trial.started_beside_others = not is_alone
         self._begin(turn)
 
-    async def _stop(self, trial: Trial, reason: str) -> None:
-        await trial.stop(reason)
+    async def _stop(self, trial: Trial, reason: str, *, is_pruned: bool = True) -> None:
+        await trial.stop(reason, is_pruned=is_pruned)
         self._state.record(trial)
         self._state.settle()
 
@@ -343,7 +343,7 @@ class RaceController:
         if worst is None:
             self._is_out_of_funds = True
             worst = max([*self._paused(), *blocked], key=rank)
-        await self._stop(worst, "the race's remaining budget could not pay for it")
+        await self._stop(worst, "the race's remaining budget could not pay for it", is_pruned=False)
 
     async def _is_exhausted(self) -> bool:
         return await self._account.is_exhausted(self._funds_uj)

@@ -60,6 +60,8 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     pause_count: int
     pauses: tuple[Pause, ...]
     """The latest 100 pauses, oldest first."""
+    pruned: bool = False
+    """Whether the race stopped the trial as unpromising, silent or idle."""
     attempts: int = 0
     """How often the trial was started. Its energy, cost and reports cover all attempts."""
     judge: str | None = None

@@ -20,8 +20,7 @@ if TYPE_CHECKING:
     from maxwell.race.result import Improvement, TrialResult
     from maxwell.race.store import SavedRace, SavedTrial
 
-_CUT_SHORT: Final = ("the race ", "the race's ", "killed", "lost")
-"""The reasons of trials that were stopped regardless of their values. Stored races rely on them."""
+_LOST: Final = ("node_lost", "node_shutdown", "supervisor_lost", "results_missing")
 _LIMIT_SHARE: Final = 0.9
 
 
@@ -79,6 +78,9 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
         if not is_same_judge and trial.value is not None:
             used = "no --judge" if trial.judge is None else f"--judge {trial.judge}".strip()
             raise _mismatch(race, f"it used {used}")
+    for saved in sorted(trials.values(), key=lambda saved: saved.values.best):
+        if saved.result.pruned and saved.result.name not in kept:  # These start last, best first.
+            specs[_number(saved.result)] = specs.pop(_number(saved.result))
     share_microusd = config.trial_spend_max_microusd
     if share_microusd is not None:
         spent_microusd = sum(saved.result.cost_microusd for saved in trials.values())
@@ -93,11 +95,15 @@ def plan_resume(config: RaceConfig, race: SavedRace) -> tuple[RaceConfig, Histor
 def _runs_again(trial: TrialResult, config: RaceConfig) -> bool:
     if trial.state == "finished":
         return False
-    if trial.reason.startswith(_CUT_SHORT) or not trial.reports:
+    if not trial.reports:
         return True
+    if trial.pruned:  # With a target, the policy prunes early and relies on one restart.
+        return config.target is not None and trial.judge is None and trial.attempts == 1
     if trial.cause in ("energy_max", "budget_exhausted"):
         return trial.energy_uj < _LIMIT_SHARE * config.trial_energy_max_uj
-    return trial.cause in ("node_lost", "node_shutdown", "supervisor_lost", "spend_max")
+    if trial.state == "stopped":
+        return trial.cause != "loop"
+    return trial.cause in _LOST or (trial.cause is None and trial.exit_code is None)
 
 
 def _number_trials(config: RaceConfig, earlier: list[TrialResult]) -> dict[int, TrialSpec]:

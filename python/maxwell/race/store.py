@@ -109,7 +109,9 @@ class SavedRace:
         else:
             files = enumerate(output_file(trial.name, stream) for stream in STREAMS)
             values = self.read_values((n, file.read_bytes()) for n, file in files if file.exists())
-        trial = replace(trial, attempts=max(1, trial.attempts))
+        if not trial.attempts:  # In earlier releases, only the reason identifies a pruned trial.
+            is_killed = trial.state == "stopped" and trial.cause in (None, "kill_requested")
+            trial = replace(trial, attempts=1, pruned=is_killed and trial.reason.startswith("it "))
         self.add(Started(trial))
         self.add(Reported(trial.name, trial.energy_uj, trial.energy_uj, values))
         self.add(Ended(trial))

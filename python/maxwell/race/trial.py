@@ -90,6 +90,7 @@ class Trial:
         self._wake: asyncio.Future[None] | None = None
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_MAX)
         self._pause_count = 0
+        self._is_pruned = False
         self.stop_reason = ""
 
     @property
@@ -185,7 +186,7 @@ class Trial:
         self._retire(job)
         self._earlier_uj, self._earlier_microusd = job.status.used_uj, job.cost_microusd
         self.reader = MetricReader(config.pattern, config.sign)
-        self.job, self.stop_reason = None, ""
+        self.job, self.stop_reason, self._is_pruned = None, "", False
         self._active_uj, self.idle_s = 0, 0.0
         return True
 
@@ -291,11 +292,12 @@ class Trial:
         self._retired_used_uj += job.status.used_uj
         self._retired_microusd += job.cost_microusd
 
-    async def stop(self, reason: str) -> None:
+    async def stop(self, reason: str, *, is_pruned: bool = False) -> None:
         """Kills the trial and its judge, and reads their remaining output."""
         self.progress.is_done = True
         if not self.has_exited or self.judge is not None:
             self.stop_reason = self.stop_reason or reason
+            self._is_pruned |= is_pruned
         async with self.submitting:
             await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
         if self.has_succeeded:  # It reached its end before the signal did.
@@ -318,6 +320,7 @@ class Trial:
             exit_code=None if status is None else status.exit_code,
             cause=None if status is None else status.cause,
             reason=reason,
+            pruned=self._is_pruned and state == "stopped",
             node=(status.node or None) if status is not None else None,
             pause_count=self._pause_count,
             pauses=tuple(self._pauses),

@@ -40,7 +40,9 @@ class TrialHistory:
         self._attempts += 1
         self._start_effort_uj = self.trial.progress.effort_uj
         self.values.restart()
-        self.result = replace(self._current(), state="running")
+        self.refresh()
+        if self.result.state != "finished":
+            self.result = replace(self.result, state="running")
         if self._store is not None:
             self._store.start(self.result)
 
@@ -77,6 +79,10 @@ class TrialHistory:
         result = replace(result, rent_uj=rent_uj, attempts=self._attempts, judge=trial.spec.judge)
         if earlier is None:
             return result
+        if earlier.state == "finished":  # Only its judge runs, which cannot undo that.
+            result = replace(
+                result, state="finished", reason="", exit_code=0, cause=earlier.cause, pruned=False
+            )
         return replace(
             result,
             energy_uj=earlier.energy_uj + result.energy_uj,
