@@ -201,6 +201,20 @@ def test_pruned_trial_restarts_last_and_only_for_a_target(race, tmp_path):
     assert to_run(target=0) == [2]
 
 
+@pytest.mark.parametrize("is_name_reused", [False, True])
+def test_recovery_adopts_only_its_own_job(race, state, tmp_path, is_name_reused):
+    names = {"name": "shared", "account": "default"}
+    race("echo loss=2", **names)
+    journal = tmp_path / "out/journal.jsonl"
+    journal.write_text("".join(journal.read_text().splitlines(keepends=True)[:2]))  # A crash.
+    result = tmp_path / "out/race.json"
+    result.write_text(re.sub(r'"state": ?"finished"', '"state":"running"', result.read_text()))
+    if is_name_reused:
+        maxwell.run_race("echo loss=1", budget="200 J", minimize=LOSS, node=state, **names)
+    best = race("echo loss=2", **names).best
+    assert (best.value, best.attempts) == (2, 1 + is_name_reused)
+
+
 def test_released_race_is_extended(race, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(Path(__file__).parents[1] / "released/aac8372/race", "out")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import shlex
 import sys
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
@@ -77,7 +78,7 @@ async def recover(node: AsyncNode, race: SavedRace) -> str | None:
         job = node.process(name)
         try:
             status = await job.info()
-            if not footprint.includes(status):
+            if not (footprint.includes(status) and _ran(status, attempt)):
                 continue
             output = [frame async for frame in job.output(follow=False)]
         except NodeError as error:
@@ -89,6 +90,13 @@ async def recover(node: AsyncNode, race: SavedRace) -> str | None:
         _end_attempt(race, attempt, status, output)
     race.journal.sync()
     return problem
+
+
+def _ran(job: Process, attempt: Started) -> bool:
+    """Returns False if another command has since used the trial's name and account."""
+    trial = attempt.trial
+    command = "true" if trial.state == "finished" else trial.command  # Only its judge was due.
+    return job.quoted in ("", command, shlex.join(["sh", "-c", command]))
 
 
 def _complete_output(
