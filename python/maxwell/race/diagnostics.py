@@ -65,6 +65,13 @@ def race_warnings(config: RaceConfig, trials: Sequence[Trial]) -> Iterator[tuple
                 f"the pattern captured {reader.unreadable!r} from {source}, which is not a plain "
                 "number; capture only the digits, with a point as the decimal separator",
             )
+        if reader.partial is not None:
+            captured, line = reader.partial
+            yield (
+                "partial",
+                f"the pattern captured only {captured!r} of a number in {line!r} from {source}; "
+                r"capture all of it, such as with 'loss=(\S+)'",
+            )
         if reader.ambiguous_line is not None:
             yield (
                 "ambiguous",
@@ -75,8 +82,10 @@ def race_warnings(config: RaceConfig, trials: Sequence[Trial]) -> Iterator[tuple
             yield "long lines", f"{source} printed lines over 4 KiB, which are not searched"
         if trial.judge_problem:
             yield "judge", f"{source} did not complete: {trial.judge_problem}"
-        is_conclusive = reader.lines >= UNMATCHED_LINES_MAX or trial.has_succeeded
-        is_unmatched = not progress.reports or trial.spec.judge is not None
+        is_conclusive = reader.lines >= UNMATCHED_LINES_MAX or progress.has_finished
+        is_unmatched = not reader.has_matched and (
+            not progress.reports or trial.spec.judge is not None
+        )
         if not has_value and is_unmatched and (is_conclusive or progress.reports > WARM_UP_REPORTS):
             seen = f"last printed {reader.last_line!r}" if reader.last_line else "printed nothing"
             yield "no match", f"nothing has matched '{config.pattern.pattern}' yet; {source} {seen}"

@@ -37,6 +37,8 @@ _NUMBER: Final = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE | re.ASCII,
 )
+_INSIDE_NUMBER: Final = re.compile(r"(?<=\d)(?:\.|[eE][-+]?)?\d|(?<=\d[.eE])[-+]?\d")
+_AFTER_MINUS: Final = re.compile(r"(?<=[\s=:(]-)\d")
 
 
 def compile_pattern(text: str, *, what: str) -> regex.Pattern[str]:
@@ -59,6 +61,15 @@ def parse_value(text: str) -> float | None:
     return None if match is None else float(match[1])
 
 
+def _is_partial(match: regex.Match[str]) -> bool:
+    """Returns whether the group omits digits, the exponent or the sign of a number."""
+    line, (start, end) = match.string, match.span(1)
+    if _INSIDE_NUMBER.match(line, start) or _INSIDE_NUMBER.match(line, end):
+        return True
+    # A pattern that spells out the minus drops it on purpose.
+    return _AFTER_MINUS.match(line, start) is not None and "-(" not in match.re.pattern
+
+
 class MetricReader:
     """Collects metric values from output streams, in bounded memory.
 
@@ -74,6 +85,8 @@ class MetricReader:
         last_line: the start of the latest non-empty line.
         error_line: the same for the latest error message, unless a value followed it.
         unreadable: the first captured text that was not a number.
+        partial: the first captured text that was only part of a number, and its line.
+        has_matched: whether the pattern has matched any line.
         ambiguous_line: the first line on which the pattern captured different numbers.
     """
 
@@ -88,6 +101,8 @@ class MetricReader:
         self.lines = 0
         self.last_line = self.error_line = ""
         self.unreadable: str | None = None
+        self.partial: tuple[str, str] | None = None
+        self.has_matched = False
         self.ambiguous_line: str | None = None
 
     def feed(self, stream: int, data: bytes) -> None:
@@ -134,21 +149,25 @@ class MetricReader:
         self.lines += not (is_redrawn or is_repositioned)
         self.last_line = line.strip()[:EXCERPT_LENGTH]
         try:
-            captures: list[str] = self._pattern.findall(line, timeout=SEARCH_TIMEOUT_S)
+            matches = list(self._pattern.finditer(line, timeout=SEARCH_TIMEOUT_S))
         except TimeoutError as error:
             raise ConfigError(
                 f"the pattern took more than {SEARCH_TIMEOUT_S:g} s on the line {self.last_line!r}",
                 code="MX1070",
                 hint="write a pattern without nested repetition",
             ) from error
-        if not captures:
+        if not matches:
             if _ERROR.search(line):
                 self.error_line = self.last_line
             return
+        self.has_matched = True
+        captures = [match[1] or "" for match in matches]
         value = parse_value(captures[-1])
         if value is None:
             self.unreadable = self.unreadable or captures[-1][:EXCERPT_LENGTH]
             return
+        if self.partial is None and _is_partial(matches[-1]):
+            self.partial = captures[-1][:EXCERPT_LENGTH], self.last_line
         if self.ambiguous_line is None and any(
             other is not None and repr(other) != repr(value)
             for other in map(parse_value, captures[:-1])

@@ -233,7 +233,7 @@ def command(
         _print_result(result, run_dir, settings)
     if result.failure_summary is not None:
         print_warning(result.failure_summary)  # Last, where the ranking cannot hide it.
-    return _exit_code(result)
+    return _exit_code(result, run_dir)
 
 
 def _take_job_terms(options: dict[str, Any]) -> Terms:
@@ -317,11 +317,11 @@ def _print_result(result: RaceResult, run_dir: RunDirectory, settings: Settings)
         )
 
 
-def _exit_code(result: RaceResult) -> int:
+def _exit_code(result: RaceResult, run_dir: RunDirectory) -> int:
     if result.ending == "interrupted":
         return EXIT_INTERRUPTED
     if result.winner is None:
-        print_error(*_no_winner_error(result))
+        print_error(*_no_winner_error(result, run_dir))
         return EXIT_NO_RESULT
     if result.target is not None and result.ending != "target":
         print_warning(f"no trial reached the target of {result.target:g}")
@@ -329,10 +329,11 @@ def _exit_code(result: RaceResult) -> int:
     return 0
 
 
-def _no_winner_error(result: RaceResult) -> tuple[str, str]:
+def _no_winner_error(result: RaceResult, run_dir: RunDirectory) -> tuple[str, str]:
     """Returns the message and the hint for a race without a value."""
     started = [trial for trial in result.trials if trial.state != "queued"]
-    hint = f"read a trial's output with `maxwell logs {result.trials[0].name}`"
+    name, path = (started or result.trials)[0].name, shlex.quote(str(run_dir.path))
+    hint = f"read a trial's output with `maxwell logs {name} --run {path}`"
     if started and all(trial.state == "failed" for trial in started):
         return f"every trial failed; {started[0].name}: {started[0].reason}", hint
     if any(trial.reports for trial in started):

@@ -42,9 +42,10 @@ def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
     numbers = ("best", "last", *["median"] * has_median, "energy", "rent", *["cost"] * has_cost)
     for title in ("trial", *numbers, "state", *["node"] * has_nodes):
         table.add_column(title, justify="right" if title in numbers else "left", no_wrap=True)
-    has_parameters = (
-        len({str(trial.parameters) for trial in result.trials}) == len(result.trials) > 1
-    )
+    # A sampled trial has no parameters until it starts.
+    known = [str(t.parameters) for t in result.trials if t.parameters or t.state != "queued"]
+    is_varied = len(result.trials) > 1 and any(trial.parameters for trial in result.trials)
+    has_parameters = is_varied and len(set(known)) == len(known)
     table.add_column("parameters" if has_parameters else "command", overflow="fold")
     active = [t for t in result.trials[rows_max:] if t.state in ("running", "judging")][:rows_max]
     shown = [*result.trials[:rows_max], *active]

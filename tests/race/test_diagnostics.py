@@ -1,0 +1,71 @@
+"""The warnings about a mistaken pattern."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from maxwell.race.diagnostics import race_warnings
+from maxwell.race.metric import MetricReader, compile_pattern
+from maxwell.race.progress import Progress
+
+
+def warnings_of(pattern, output, *, has_finished=False):
+    """Returns the warnings about a trial that has exited, but whose values are not recorded."""
+    config = SimpleNamespace(pattern=compile_pattern(pattern, what="--minimize"))
+    trial = SimpleNamespace(
+        name="trial-1",
+        spec=SimpleNamespace(judge=None),
+        reader=MetricReader(config.pattern, 1),
+        progress=Progress(),
+        judge_problem="",
+        has_succeeded=True,
+    )
+    trial.progress.has_finished = has_finished
+    trial.reader.feed(1, output.encode())
+    return dict(race_warnings(config, [trial]))
+
+
+@pytest.mark.parametrize(
+    "output", ["", "loss=1", "loss=1\n", "loading\n" * 5000 + "loss=1\n"], ids=len
+)
+def test_output_in_transit_is_not_a_mismatch(output):
+    assert warnings_of(r"loss=(\S+)", output) == {}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "kind"),
+    [(r"acc=(\S+)", "no match"), ("loss=(x)?", "unreadable"), ("(loss)", "unreadable")],
+)
+def test_mistake_gets_one_warning(pattern, kind):
+    assert list(warnings_of(pattern, "loss=1\n", has_finished=True)) == [kind]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "line", "captured"),
+    [
+        (r"loss=(\d+)", "loss=0.25", "0"),
+        (r"loss=(\d)", "loss=25", "2"),
+        (r"loss=([\d.]+)", "loss=9.5e-05", "9.5"),
+        (r"loss.*(\d+\.\d+)", "loss=12.5", "2.5"),
+        (r"(\d+)%", "accuracy 91.5%", "5"),
+        (r"reward\D+([\d.]+)", "reward: -3.5", "3.5"),
+    ],
+)
+def test_partly_captured_number_is_reported(pattern, line, captured):
+    assert f"only {captured!r}" in warnings_of(pattern, f"{line}\n")["partial"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "line"),
+    [
+        (r"loss=(\d+)", "loss=3. Done"),
+        (r"(\d+) passed", "...3 passed"),
+        (r"(\d+)/10", "3/10"),
+        (r"level-(\d+)", "level-3"),
+        (r"loss=-(\S+)", "loss=-3"),
+        (r"top1(.*)", "top1 0.5"),
+        (r"(\d+)ep", "3epochs"),
+    ],
+)
+def test_whole_number_is_not_reported(pattern, line):
+    assert warnings_of(pattern, f"{line}\n") == {}
