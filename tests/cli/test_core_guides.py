@@ -1,0 +1,181 @@
+"""Runs the `sh` blocks of the node, cluster and VM guides, which need several terminals or a wait.
+
+Commands that need root, a package registry or a keyboard are not run.
+"""
+
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from cli.shell import DOCS, blocks, user_environment
+from maxwell.api.state_dir import read_connection_info
+from support.program import HANG_S, await_true, children_of, kill
+
+pytestmark = pytest.mark.native
+
+
+class Reader:
+    """Types the commands of a page, each of which is selected by its first words."""
+
+    def __init__(self, directory, stack):
+        self.directory, self.stack = directory, stack
+        self.environment = user_environment(Path(sys.executable).parent, directory)
+        self.commands = []
+
+    def read(self, page, replacements):
+        lines = "".join(blocks(page, "sh")).splitlines()
+        text = "\n".join(lines + re.findall(r"`(maxwell [^`]+)`", (DOCS / page).read_text()))
+        for old, new in replacements.items():
+            text = text.replace(old, new)
+        self.commands = text.splitlines()
+
+    def find(self, prefix):
+        found = [command for command in self.commands if command.startswith(prefix)]
+        assert found, f"the page has no `{prefix}`"
+        return found[0]
+
+    def start(self, command, **streams):
+        process = self.stack.enter_context(
+            subprocess.Popen(
+                ["bash", "-c", f"exec {command}"],
+                cwd=self.directory / "project",
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                text=True,
+                **streams,
+            )
+        )
+        self.stack.callback(process.terminate)
+        return process
+
+    def run(self, command, check=True):
+        process = self.start(command, stdout=subprocess.PIPE)
+        output, _ = process.communicate(timeout=HANG_S)
+        print(f"$ {command}\n{output}")
+        assert not check or process.returncode == 0, command
+        return output
+
+    def type(self, prefix):
+        return self.run(self.find(prefix))
+
+    def repeat(self, prefix, *words):
+        """Repeats a command until one line of its output has all the words."""
+
+        def is_shown():
+            lines = self.run(self.find(prefix), check=False).splitlines()
+            return any(set(words) <= set(re.split(r"[\s@]+", line)) for line in lines)
+
+        await_true(f"`{prefix}` shows {words}", is_shown)
+
+
+@pytest.fixture
+def reader():
+    # The path of a node's socket must be short.
+    with tempfile.TemporaryDirectory(prefix="mx-") as directory, ExitStack() as stack:
+        Path(directory, "project").mkdir()
+        yield Reader(Path(directory), stack)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@pytest.mark.slow
+def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
+    project, port = reader.directory / "project", free_port()
+    reader.read("guides/cluster.md", {":4222": f":{port}", "box-1": "a"})
+    (project / "experiment").mkdir()
+    (project / "experiment/train.py").write_text("open('model', 'w').write('trained')")
+    log = reader.directory / "nats.log"
+    log.touch()
+    server = reader.start(f"{reader.find('nats-server --jetstream')} --port {port} --log {log}")
+    await_true("NATS", lambda: "Server is ready" in log.read_text(), while_runs=server)
+    up = f"maxwell up --join nats://127.0.0.1:{port} --name"
+    first = reader.start(reader.find(f"{up} a"))
+    reader.start(reader.find(f"{up} b"))
+    reader.environment["MAXWELL_NODE"] = str(project / "a")
+    for name in "ab":
+        reader.repeat("maxwell node ls", name, "up")
+
+    reader.type("maxwell submit samples:leech.wasm")
+    reader.type("maxwell node drain a")
+    reader.repeat("maxwell ps", "leech", "b")
+    reader.type("maxwell kill leech")
+    reader.type("maxwell node drain a --off")
+
+    reader.run(f"maxwell wait {reader.type('maxwell submit --carry')}")
+    assert (project / "experiment/model").read_text() == "trained"
+    reader.type("maxwell account new lab@a")
+    reader.type("maxwell grant new")
+
+    # The API process must die too, or it would announce that the node has left.
+    first.send_signal(signal.SIGSTOP)
+    for pid in [*children_of(first.pid), first.pid]:
+        kill(pid)
+    reader.environment["MAXWELL_NODE"] = str(project / "b")
+    reader.repeat("maxwell node ls", "a", "dead")
+    reader.type("maxwell node rm a")
+    reader.environment["MAXWELL_JOIN"] = f"nats://127.0.0.1:{port}"
+    reader.start(f"{reader.find('maxwell up --name a')} --state new --cells 1 --port 0")
+    reader.repeat("maxwell node ls", "a", "up")
+    reader.environment["MAXWELL_NODE"] = str(project / "new")
+    reader.repeat("maxwell account ls", "lab", "a")
+    reader.type("maxwell ps --all")
+    assert reader.run("maxwell submit --wait --account lab samples:hello.wasm") == "hello, world\n"
+
+
+@pytest.mark.slow
+def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environment):
+    project, state = reader.directory / "project", reader.directory / "node"
+    reader.read("guides/vms.md", {"8000": str(free_port())})
+    reader.environment |= {
+        "MAXWELL_VM_DIR": str(vm_environment),
+        "MAXWELL_VM_MONITOR": "emulation",
+        "MAXWELL_NODE": str(state),
+        "no_proxy": "127.0.0.1",
+    }
+    (project / "agent.py").write_text("open('answer', 'w').write('42')")
+    reader.type("maxwell run --vm --energy-max")
+    assert (project / "answer").read_text() == "42"
+
+    (reader.directory / "data").write_text("input")
+    (project / "analyse.py").write_text("open('results', 'w').write(open('data').read().upper())")
+    (project / "index.html").write_text("served")
+    node = reader.start(f"maxwell up --state {state} --port 0 --budget 1MJ")
+    await_true("a node", lambda: read_connection_info(state), while_runs=node)
+    reader.type("maxwell submit --name box")
+    reader.type("maxwell cp ~/data")
+    reader.type("maxwell exec box")
+    reader.repeat("curl", "served")
+    reader.type("maxwell pause box")
+    reader.type("maxwell resume box")
+    (project / "results").unlink(missing_ok=True)  # The pause has copied it back already.
+    reader.type("maxwell cp box:results")
+    assert (project / "results").read_text() == "INPUT"
+    reader.run("maxwell kill box")
+    reader.run("maxwell wait box", check=False)
+    reader.type("maxwell recover")
+
+
+@pytest.mark.extended
+def test_node_guide_funds_a_paused_job(reader):
+    project, state = reader.directory / "project", reader.directory / "node"
+    reader.read("guides/node.md", {"--funds 500J": "--funds 101J"})
+    reader.environment["MAXWELL_NODE"] = str(state)
+    (project / "train.py").write_text("import os\nwhile not os.path.exists('done'): pass")
+    node = reader.start(f"maxwell up --state {state} --port 0 --budget 1MJ")
+    await_true("a node", lambda: read_connection_info(state), while_runs=node)
+    reader.type("maxwell submit --name train")
+    await_true("a pause", lambda: "paused" in reader.run("maxwell ps"))
+    assert "reserve" in reader.type("maxwell why train")
+    reader.type("maxwell fund train")
+    (project / "done").touch()
+    reader.run("maxwell wait train")
