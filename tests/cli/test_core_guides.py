@@ -58,8 +58,7 @@ class Reader:
     def run(self, command, check=True):
         process = self.start(command, stdout=subprocess.PIPE)
         output, _ = process.communicate(timeout=HANG_S)
-        print(f"$ {command}\n{output}")
-        assert not check or process.returncode == 0, command
+        assert not check or process.returncode == 0, (command, output)
         return output
 
     def type(self, prefix):
