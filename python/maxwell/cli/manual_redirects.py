@@ -12,7 +12,7 @@ REDIRECTS: Final = {
     "concepts/proofs": "design/proofs",
     "conservation": "design/economy#Conservation",
     "decisions/0001-json-integers": "reference/run-files#Integers in JSON",
-    "decisions/0002-no-layout-solver": "reference/dependencies#Reproducible charts",
+    "decisions/0002-no-layout-solver": "reference/dependencies#Python packages",
     "decisions/0003-atomics-without-threads": "design/wasm-runtime#Threads and atomics",
     "decisions/0004-stolen-time": "design/energy#Steal time",
     "decisions/0005-ending-a-guest": "design/wasm-runtime#Termination",
