@@ -1,12 +1,16 @@
-"""The warnings about a mistaken pattern."""
+"""The warnings and errors about a mistaken pattern or setup."""
 
+import sys
 from types import SimpleNamespace
 
 import pytest
 
+from maxwell import run_race
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.race.diagnostics import race_warnings
 from maxwell.race.metric import MetricReader, compile_pattern
 from maxwell.race.progress import Progress
+from maxwell.race.sampler import check_installed
 
 
 def warnings_of(pattern, output, *, has_finished=False):
@@ -69,3 +73,21 @@ def test_partly_captured_number_is_reported(pattern, line, captured):
 )
 def test_whole_number_is_not_reported(pattern, line):
     assert warnings_of(pattern, f"{line}\n") == {}
+
+
+def test_broken_sampler_dependency_is_reported_before_the_race(tmp_path, monkeypatch):
+    for name in ("scipy", "torch"):
+        (tmp_path / f"{name}.py").write_text("raise OSError('libmkl.so is missing')")
+        monkeypatch.delitem(sys.modules, name, raising=False)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(ConfigError, match=r"libmkl\.so is missing"):
+        check_installed("gp")
+
+
+def test_traceback_does_not_blame_the_event_loop(tmp_path):
+    with pytest.raises(MaxwellError) as raised:
+        run_race(commands=["true"], budget="100 J", minimize="(.)", node=tmp_path)
+    error = raised.value
+    while error is not None:
+        assert "event loop" not in str(error)
+        error = error.__context__

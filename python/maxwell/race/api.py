@@ -87,8 +87,10 @@ def run_race(
     race = Race(race_config(command, budget, options), node)
     racing = race.run(None if out is None else RunDirectory(Path(out)), on_update)
     try:
-        asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
     except RuntimeError:
+        loop = None  # Racing in this handler would chain its error to every other.
+    if loop is None:
         return asyncio.run(racing)
     with ThreadPoolExecutor(1) as executor:  # A notebook already runs an event loop.
         try:

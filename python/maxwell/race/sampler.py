@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from importlib import import_module
 from importlib.util import find_spec
 from random import Random
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
@@ -41,12 +42,16 @@ class Observation(NamedTuple):
 
 
 def check_installed(sampler: SamplerName) -> None:
-    """Raises `ConfigError` (MX1070) if a sampler needs a package that is missing."""
+    """Raises `ConfigError` (MX1070) if a sampler needs a package that is missing or broken."""
     if sampler != "random" and not find_spec("optuna"):
         raise race_error(f"--sampler {sampler} requires Optuna", f"run `{extra_command('optuna')}`")
-    if sampler == "gp" and not (find_spec("scipy") and find_spec("torch")):
-        hint = f"run `{install_command('scipy', 'torch')}`"
-        raise race_error("--sampler gp requires SciPy and PyTorch", hint)
+    if sampler == "gp":
+        try:  # Optuna would import them only after ten trials, and stall the race meanwhile.
+            import_module("scipy")
+            import_module("torch")
+        except (ImportError, OSError) as error:
+            hint = f"run `{install_command('scipy', 'torch')}`"
+            raise race_error(f"--sampler gp requires SciPy and PyTorch: {error}", hint) from error
 
 
 class Sampler:
