@@ -10,7 +10,7 @@ from pathlib import Path
 
 from check_solution import EXAMPLES
 
-COEFFICIENTS = range(-16, 17)
+COEFFICIENTS = range(-12, 13)
 
 
 def search(examples: dict[int, int], degree: int) -> str | None:

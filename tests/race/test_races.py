@@ -61,6 +61,18 @@ def test_buffering_programs_reach_the_target_before_they_exit(race):
         assert (result.ending, result.best.state) == ("target", "stopped")
 
 
+def test_turn_ends_on_its_value_without_polling(race, tmp_path, monkeypatch):
+    def release(now):
+        if now.winner:
+            patch.undo()
+            (tmp_path / "seen").touch()
+
+    script = "echo loss=5; echo loss=4; until [ -e seen ]; do sleep 0.1; done"
+    with monkeypatch.context() as patch:
+        patch.setattr("maxwell.race.trial.POLL_INTERVAL_S", 2 * HANG_S)
+        assert race(script, on_update=release, duration=f"{HANG_S} s").ending == "finished"
+
+
 def test_real_progress_bar_on_stdout_is_read(race):
     program = """if True:
         import sys, tqdm
@@ -223,7 +235,7 @@ def run_example(name, state, tmp_path, *options):
 
 @pytest.mark.extended
 def test_example_starves_the_looping_agent(state, tmp_path):
-    productive, looping = run_example("agents.sh", state, tmp_path, "--budget", "200J")["trials"]
+    productive, looping = run_example("agents.sh", state, tmp_path)["trials"]
     assert (productive["state"], productive["value"]) == ("finished", 12)
     assert (looping["state"], looping["parameters"]) == ("stopped", {"agent": "looping"})
     assert looping["energy_uj"] < productive["energy_uj"]
