@@ -71,7 +71,9 @@ def test_stopped_trial_restarts_while_the_target_is_unmet(race, tmp_path):
 def test_each_card_has_one_trial(mode_name, nvml, tmp_path):
     nvml.set(count=1)
     (project := tmp_path / "project").mkdir()
-    flags = ["--gpus=1", "--parallel=4", "--budget=1MJ", r"--minimize=loss=(\S+)", "--json"]
+    flags = ["--gpus=1", "--budget=1MJ", r"--minimize=loss=(\S+)", "--json"]
+    # The nodes of a test cluster share the card, so two trials would get it in either order.
+    flags.append("--parallel=1" if mode_name == "cluster" else "--parallel=4")
     with ExitStack() as stack:
         if mode_name != "command":
             nodes = stack.enter_context(deploy(mode_name, tmp_path, environ=nvml.environment))
