@@ -94,7 +94,9 @@ class Job:
         elif self.status.outcome is None and (
             status.outcome or status.used_uj >= self.status.used_uj
         ):
-            self.status = replace(status, used_uj=max(status.used_uj, self.status.used_uj))
+            used_uj = max(status.used_uj, self.status.used_uj)
+            node = status.node or self.status.node  # `wait` omits it for a local job.
+            self.status = replace(status, used_uj=used_uj, node=node)
 
     async def sleep(self, timeout_s: float, wake: asyncio.Future[None]) -> None:
         """Waits until `wake` is done, the job's output ends or the time is up."""
