@@ -36,6 +36,7 @@ PACKAGED_FILES = (
     "maxwell/cli/demo.toml",
     "maxwell/executor/confine/bin/maxwell",
     "maxwell/prepare/guests.txt",
+    "maxwell/proofs/transformers/catalog.json",
     *(
         file.relative_to(REPOSITORY / "python").as_posix()
         for directory in ("engine/kernel/bpf", "node_image")

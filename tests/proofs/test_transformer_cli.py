@@ -273,7 +273,7 @@ def test_verify_explains_common_mistakes(
     maxwell: Maxwell, here: Path, proof: TransformerProof
 ) -> None:
     replace(proof, context=b"\x01").save("bound")
-    assert "pass --context" in maxwell("verify", "bound", "--model", "gpt2").err
+    assert "pass --context 01" in maxwell("verify", "bound", "--model", "gpt2").err
     (here / "encoded").write_bytes(base64.b64encode(proof.to_bytes()) + b"\n")
     assert "base64 --decode" in maxwell("verify", "encoded", "--model", "gpt2").err
 

@@ -25,6 +25,8 @@ class PaidReply(msgspec.Struct, frozen=True, kw_only=True):
     """The prompt's line in the sponsor's file."""
     prompt: str
     reply: str
+    reply_with_special_tokens: str | None = None
+    """None in the logs of releases that did not record it."""
     reply_tokens: list[int]
     stop_reason: str
     verification: str

@@ -82,6 +82,8 @@ class TransformerMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     security: int
     name_ranks: dict[str, int] = {}
     """For each name, this model's position among the models that were registered under it."""
+    checkpoints: tuple[str, ...] = ()
+    """The Hub commits that the model was imported from, as `hf:OWNER/NAME@COMMIT`."""
 
 
 class _FormatTag(msgspec.Struct):

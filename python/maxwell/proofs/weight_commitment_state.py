@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.openings import Openings
 
 SEED_BYTES: Final = 32
+_SHOWN_CONTEXT_BYTES_MAX: Final = 1_024
 COMMITMENTS_DIR: Final = "hiding"
 """Subdirectory of a stored model that holds one directory per commitment: `0`, `1`, …"""
 
@@ -261,5 +262,7 @@ def check_identity(
         )
     if context != expected_context:
         hint = None if expected_context else "pass --context with the value that you requested"
+        if hint and len(context) <= _SHOWN_CONTEXT_BYTES_MAX:
+            hint += f"; to accept a proof made for another request, pass --context {context.hex()}"
         raise ProofError("the proof is bound to a different context", code="MX1706", hint=hint)
     check_lineage(lineage, header)

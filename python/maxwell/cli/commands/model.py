@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.commands import model_catalog
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui.console import (
@@ -423,6 +424,7 @@ def rm(settings: Settings, *, models: tuple[str, ...], force: bool, json: bool) 
     return code
 
 
+command.add_command(model_catalog.command)
 _list_alias = copy(list_models)
 _list_alias.hidden = True
 command.add_command(_list_alias, "list")

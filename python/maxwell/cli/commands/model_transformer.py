@@ -13,6 +13,7 @@ from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 from maxwell.proofs.transformers.model import TransformerModel
 from maxwell.proofs.transformers.registration import find_source, is_source, source_name
 from maxwell.units import format_bytes
@@ -53,6 +54,8 @@ def register_transformer(
     if not settings.quiet:
         size = format_bytes(model.files.disk_bytes())
         print_note(f"registered {model.name}: {size} in {model.files.directory}")
+        if source.startswith(HUB_PREFIX):
+            print_note(f"checkpoint: {model.files.about.checkpoints[-1]}")
         if (first := find_source(ModelStore(), source)) not in (None, model.digest):
             print_note(
                 f"{source_name(source)} still selects {first!s:.16}, which was registered first; "

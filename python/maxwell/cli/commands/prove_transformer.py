@@ -14,7 +14,8 @@ from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.commands.model_transformer import import_progress
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
-from maxwell.cli.ui.console import print_note, printable
+from maxwell.cli.ui.console import print_note
+from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.model import TransformerModel
@@ -71,7 +72,10 @@ def prove_transformer(
             }
         )
         return 0
-    click.echo(output.embedding_text(proof) if model.is_encoder else printable(proof.reply))
+    if model.is_encoder:
+        click.echo(output.embedding_text(proof))
+    else:
+        click.echo(escape_invisible(proof.reply_with_special_tokens))
     output.warn_about_unknown_tokens(proof)
     if not settings.quiet:
         print_note(

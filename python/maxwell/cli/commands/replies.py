@@ -45,7 +45,8 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
         text = (
             f"{reply.reward}, line {reply.line}: {reply.label}; paid "
             f"{format_energy(reply.paid_credits)} to {reply.process}\n"
-            f"{quote_lines(reply.prompt, '  > ')}\n{quote_lines(reply.reply)}\n"
+            f"{quote_lines(reply.prompt, '  > ')}\n"
+            f"{quote_lines(reply.reply_with_special_tokens or reply.reply)}\n"
         )
         click.echo(printable(text))
     if reward is not None and rewards and not count:

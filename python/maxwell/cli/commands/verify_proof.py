@@ -13,6 +13,8 @@ from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject
 from maxwell.cli.ui.console import print_maxwell_error, print_note
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
+from maxwell.proofs.transformers.catalog import check_hub_digest, hub_digests
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 
 if TYPE_CHECKING:
     from maxwell.proofs.proof import Proof
@@ -25,8 +27,8 @@ EXIT_REFUSED: Final = 1
 @click.argument("proof", metavar="PROOF", type=click.Path(path_type=Path))
 @click.option(
     "--model", metavar="DIGEST|NAME", required=True,
-    help="Expected model: a digest, or a name in the local store, which accepts every model "
-    "registered under it.",
+    help="Expected model: a digest, hf:OWNER/NAME from `maxwell model catalog`, or a name in the "
+    "local store. A name also accepts every model registered under it.",
 )  # fmt: skip
 @click.option(
     "--context", metavar="HEX", default="", help="Context bytes that the proof must be bound to."
@@ -72,7 +74,7 @@ def command(
     Examples:
       maxwell verify result.proof --model $DIGEST
       maxwell verify result.proof --model $DIGEST --input x.npy
-      maxwell verify reply.proof --model $DIGEST --prompt "The capital of France is"
+      maxwell verify reply.proof --model hf:openai-community/gpt2 --prompt "One, two,"
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if opening is not None and x is None:
         raise click.UsageError("--opening requires --input")
@@ -80,6 +82,7 @@ def command(
 
     flags = PromptFlags(prompt, prompt_file, system, raw, max_tokens)
     bound_to = parse_hex(context, "--context")
+    model = model.strip()
     trusted = _find_digests(model)
     try:
         file_format, fields = proof_file.decode(proof_file.read_bytes(proof), proof)
@@ -89,6 +92,8 @@ def command(
 
             reject_options({"--input": x}, "a transformer's proof", "use --prompt")
             parsed = TransformerProof.from_fields(file_format, fields, proof)
+            if model.startswith(HUB_PREFIX):
+                check_hub_digest(model, parsed.digest)
             stages = _verify(settings, parsed, trusted, bound_to)
             report_transformer(settings, stages, parsed, flags, json=json)
         else:
@@ -109,6 +114,8 @@ def command(
 def _find_digests(model: str) -> list[str]:
     if len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower()):
         return [model]
+    if model.startswith(HUB_PREFIX):
+        return hub_digests(model)
     from maxwell.proofs.model_store import ModelStore
 
     return ModelStore().find_all(model)
@@ -169,6 +176,8 @@ def _report_network(
             print_note(f"input hidden; commitment {loaded.input_commitment.hex()}")
         if x is not None:
             print_note(f"input matches {x}")
+        else:
+            print_note("the input was not compared with an expected input; check it with --input")
         took_ms = stages.took_ns["verify"] / 1e6
         print_note(
             f"verified output of {name}: {loaded.security} bits of security, {took_ms:,.1f} ms"

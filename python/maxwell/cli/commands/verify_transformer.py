@@ -10,6 +10,7 @@ from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
 from maxwell.cli.ui.console import print_hint, print_note, print_warning
 from maxwell.errors import ProofError
+from maxwell.proofs.transformers.catalog import load_catalog
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
@@ -34,12 +35,14 @@ def report_transformer(
     if expected is not None:
         _check_prompt(proof, flags, expected, has_text=has_text)
     canonical = proof.codec.is_canonical(proof.prompt_tokens) if has_text else None
+    checkpoint = load_catalog().source_of(proof.digest)
     if json:
         output.print_json(
             {
                 "schema": "maxwell.transformer-verification/1",
                 "ok": True,
                 **output.proof_json(proof, has_text=has_text),
+                "checkpoint": checkpoint,
                 "prompt_checked": expected is not None,
                 "prompt_canonical": canonical,
                 "took_ns": str(stages.took_ns["verify"]),
@@ -47,6 +50,7 @@ def report_transformer(
         )
         return
     click.echo(output.statement_text(proof, has_text=has_text))
+    click.echo(f"checkpoint: {checkpoint or 'unknown (not in the catalogue)'}")
     if has_text:
         output.warn_about_unknown_tokens(proof)
     if canonical is False and expected is None:
@@ -54,6 +58,8 @@ def report_transformer(
             "the prompt's tokens are not the usual tokens for this text, so the model may respond "
             "to the same text differently"
         )
+    if expected is None:
+        print_warning("the prompt was not compared with an expected prompt")
         print_hint("check the exact prompt with --prompt")
     if settings.quiet:
         return

@@ -33,6 +33,7 @@ class TransformerInspection(ModelSummary, frozen=True, kw_only=True):
     schema: str = "maxwell.transformer-inspection/1"
     name: str
     digest: str | None = None
+    checkpoints: tuple[str, ...] | None = None
     profile: str | None = None
     security: int | None = None
     openings: int | None = None
@@ -67,6 +68,7 @@ def inspect_stored(model: TransformerModel) -> TransformerInspection:
         weight_bytes=model.weight_bytes,
         has_chat_template=model.manifest.chat_template_sha256 is not None,
         digest=model.digest,
+        checkpoints=model.files.about.checkpoints,
         profile=str(Profile(model.hiding, model.security)),
         security=model.security,
         openings=model.openings or None,
@@ -88,6 +90,7 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
     rows = [
         ("model", data.name),
         ("digest", data.digest or "unknown until the model is registered"),
+        *(("checkpoint", source) for source in data.checkpoints or ()),
         ("profile", profile),
         ("family", data.family),
         ("output", _OUTPUTS[data.output]),

@@ -1,6 +1,6 @@
 """Text and JSON output for a verified or newly created transformer proof.
 
-All text is decoded from the proved tokens. It is untrusted, so control characters are escaped.
+All text is decoded from the proved tokens. It is untrusted, so invisible characters are escaped.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.ui.console import print_warning, printable
+from maxwell.cli.ui.console import print_warning
+from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def proof_json(proof: TransformerProof, *, has_text: bool = True) -> dict[str, o
         return fields | {"output": proof.output, "embedding": proof.embedding.tolist()}
     return fields | {
         "reply": proof.reply if has_text else None,
+        "reply_with_special_tokens": proof.reply_with_special_tokens if has_text else None,
         "reply_tokens": proof.reply_tokens,
         "stop_reason": proof.stop_reason,
         "max_tokens": proof.max_tokens,
@@ -75,7 +77,7 @@ def statement_text(proof: TransformerProof, *, has_text: bool) -> str:
     if proof.stop_reason is None:
         lines += _block(f"embedding ({len(proof.output):,} dimensions)", embedding_text(proof))
     else:
-        reply = proof.reply if has_text else str(list(proof.reply_tokens))
+        reply = proof.reply_with_special_tokens if has_text else str(list(proof.reply_tokens))
         lines += _block(f"reply ({count_tokens(len(proof.reply_tokens))})", reply)
         lines += [
             f"stop reason: {STOP_REASONS[proof.stop_reason]}",
@@ -94,7 +96,7 @@ def count_tokens(count: int) -> str:
 
 def quote_lines(text: str, prefix: str = "  | ") -> str:
     """Quotes every line, so that the text cannot imitate the fields around it."""
-    return "\n".join(prefix + line for line in printable(text).split("\n"))
+    return "\n".join(prefix + line for line in escape_invisible(text).split("\n"))
 
 
 def _block(title: str, text: str) -> list[str]:

@@ -258,6 +258,7 @@ class ReplyOrders:
         entry.replies = count_reply(entry.replies, verification, probability_ppm)
         stored, prompt = terms.model.stored, terms.request.prompt
         has_ended = pending.reply[-1] in stored.architecture.end_tokens
+        text_tokens = pending.reply[:-1] if has_ended else pending.reply
         self._log(
             "reply_paid",
             pending,
@@ -271,7 +272,8 @@ class ReplyOrders:
             nullifier=claim.nullifier.hex(),
             line=prompt.line,
             prompt=prompt.text or prompt.messages[-1]["content"],
-            reply=stored.codec.decode(pending.reply[:-1] if has_ended else pending.reply),
+            reply=stored.codec.decode(text_tokens),
+            reply_with_special_tokens=stored.codec.decode(text_tokens, skip_special=False),
             reply_tokens=pending.reply,
             stop_reason="end_token" if has_ended else "max_tokens",
         )

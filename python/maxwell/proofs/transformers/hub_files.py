@@ -27,6 +27,16 @@ _REPORTED_BYTES_MIN: Final = 8 << 20
 _SPACE_HINT: Final = "free some space, or set HF_HUB_CACHE to a directory on another disk"
 
 
+def pinned_source(repository: str, commit: str) -> str:
+    """Returns `hf:OWNER/NAME@COMMIT`."""
+    return f"{HUB_PREFIX}{repository}@{commit}"
+
+
+def selects(name: str, pinned: str) -> bool:
+    """Returns whether a name is a pinned source, with or without its commit. Ignores case."""
+    return name.isascii() and name.lower() in (pinned.lower(), pinned.lower().partition("@")[0])
+
+
 class HubFiles:
     """A checkpoint on the Hub. All files come from the commit that supplied config.json.
 
@@ -60,6 +70,11 @@ class HubFiles:
             )
         self._snapshot = Path(config).parent
         self._revision = self._snapshot.name
+
+    @property
+    def pinned_source(self) -> str:
+        """The source, with the commit that its revision resolved to."""
+        return pinned_source(self._repository, self._revision)
 
     def size(self, name: str) -> int | None:
         metadata = self._stat(name)

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Literal, cast
 import maxwell._native as native
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, proof_file
+from maxwell.proofs.transformers.catalog import check_hub_digest
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 from maxwell.proofs.transformers.native_backend import parse_header, verification_errors
 from maxwell.proofs.transformers.text_codec import TextCodec
@@ -134,8 +136,16 @@ class TransformerProof:
     @property
     def reply(self) -> str:
         """The text of the reply, without special tokens or its end token. Requires `codec`."""
-        ended = self.stop_reason == "end_token"
-        return self.codec.decode(self.reply_tokens[:-1] if ended else self.reply_tokens)
+        return self._decode_reply(skip_special=True)
+
+    @property
+    def reply_with_special_tokens(self) -> str:
+        """The text of every token of the reply except its end token. Requires `codec`."""
+        return self._decode_reply(skip_special=False)
+
+    def _decode_reply(self, *, skip_special: bool) -> str:
+        tokens = self.reply_tokens[:-1] if self.stop_reason == "end_token" else self.reply_tokens
+        return self.codec.decode(tokens, skip_special=skip_special)
 
     @property
     def embedding(self) -> NDArray[np.float32]:
@@ -149,12 +159,17 @@ class TransformerProof:
         """Verifies the proof. The caller must also compare `prompt_tokens` and `max_tokens`.
 
         Args:
-            model: The expected model or its hexadecimal digest.
+            model: The expected model, its hexadecimal digest, or an `hf:OWNER/NAME[@COMMIT]` in
+                the catalogue or the local store. Nothing is downloaded.
             context: Bytes that the proof must be bound to.
 
         Raises:
-            ProofError: MX1706 if the proof is invalid or is for a different model or context.
+            ProofError: MX1706 if the proof is invalid or is for a different model or context;
+                MX1707 if the name is unknown.
         """
+        if isinstance(model, str) and model.startswith(HUB_PREFIX):
+            check_hub_digest(model, self.digest)
+            model = self.digest
         check_identity(
             decode_lineage(self.lineage),
             self.header,

@@ -27,7 +27,7 @@ from maxwell.proofs.model_store import (
 )
 from maxwell.proofs.openings import proofs_left
 from maxwell.proofs.profiles import check_security
-from maxwell.proofs.transformers.hub_files import HUB_PREFIX
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX, HubFiles
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
     WEIGHTS_FILE,
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 _CHECKPOINT_SUFFIXES: Final = (".json", ".safetensors", ".jinja", ".txt", ".model")
 SOURCES_MAX: Final = 32
-"""Number of recent aliases and directory fingerprints that a model retains."""
+"""Number of recent aliases, Hub commits and directory fingerprints that a model retains."""
 
 
 def register(
@@ -67,16 +67,19 @@ def register(
     If the store has the same model with the same settings, this repairs its files and reuses its
     commitment. `openings` is None unless the model hides its weights.
     """
-    from maxwell.proofs.transformers.importer import import_checkpoint
+    from maxwell.proofs.transformers.importer import import_checkpoint, open_checkpoint
 
     check_security(security)
     hidden = None if openings is None else HidingCommitment.new(openings)
     # Taken first, so that a checkpoint that changes during the import does not match later.
     fingerprint = _fingerprint(source)
     name = source_name(source)
+    # Importing the commit keeps the record correct if the branch moves meanwhile.
+    files = open_checkpoint(source)
+    pinned = files.pinned_source if isinstance(files, HubFiles) else None
     try:
         with store.staging(private=hidden is not None) as staging:
-            import_checkpoint(source, staging, progress)
+            import_checkpoint(pinned or source, staging, progress)
             architecture = (staging / ARCHITECTURE_FILE).read_text()
             about = TransformerMetadata(
                 format=TRANSFORMER_FORMAT,
@@ -101,7 +104,7 @@ def register(
             if digest in _transformers(store):  # A repair keeps the recorded names.
                 (staging / "about.json").unlink(missing_ok=True)
             _publish(staging, store.folder / digest)
-        _record_source(store, digest, name, fingerprint)
+        _record_source(store, digest, name, fingerprint, pinned)
     except OSError as error:
         raise write_error(store.folder, error) from error
     return digest
@@ -145,6 +148,17 @@ def find_source(
         and security in (None, about.security)
     ]
     return min(found)[1] if found else None
+
+
+def find_hub_models(store: ModelStore, name: str) -> list[str]:
+    """Returns the readable models that were registered under a Hub name or from its commit."""
+    with suppress(OSError):
+        return [
+            digest
+            for digest, about in _transformers(store).items()
+            if name in model_names(about) or name in about.checkpoints
+        ]
+    return []
 
 
 def _transformers(store: ModelStore) -> dict[str, TransformerMetadata]:
@@ -211,8 +225,10 @@ def _publish(staging: Path, target: Path) -> None:
     sync_path(target.parent)
 
 
-def _record_source(store: ModelStore, digest: str, name: str, fingerprint: str | None) -> None:
-    """Records a name and a directory, so that `find_source` finds the model without importing.
+def _record_source(
+    store: ModelStore, digest: str, name: str, fingerprint: str | None, pinned: str | None
+) -> None:
+    """Records where a model came from, so that `find_source` finds the model without importing.
 
     A new model ranks last under its name, unless it replaces an unusable one with its settings.
     """
@@ -230,7 +246,11 @@ def _record_source(store: ModelStore, digest: str, name: str, fingerprint: str |
         ranks = {known: name_rank(about, known) for known in (about.name, *aliases)} | {name: rank}
         directories = _remember(about.directories, fingerprint)
         updated = msgspec.structs.replace(
-            about, aliases=aliases, directories=directories, name_ranks=ranks
+            about,
+            aliases=aliases,
+            directories=directories,
+            checkpoints=_remember(about.checkpoints, pinned),
+            name_ranks=ranks,
         )
         _save(store, digest, updated)
 
