@@ -55,6 +55,7 @@ BENCHES: Final = (
     "onnx_agreement",
     "transformer_proofs",
     "transformer_accuracy",
+    "verifier_page",
     "heat_scenarios",
 )
 """Python benchmarks in this directory, and Rust benchmarks as `crate/name`.
@@ -72,6 +73,7 @@ BY_NAME_ONLY: Final = {
     "schedulers",
     "transformer_accuracy",
     "transformer_proofs",
+    "verifier_page",
 }
 """Skipped by default: `heat_scenarios` is machine-independent, and the others are slow."""
 

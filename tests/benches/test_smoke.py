@@ -31,6 +31,7 @@ EXTENDED = {
     "streams",
     "transformer_accuracy",
     "transformer_proofs",
+    "verifier_page",
     "wakeup",
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
@@ -50,7 +51,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
-    names += ["transformer_proofs", "wakeup"]
+    names += ["transformer_proofs", "verifier_page", "wakeup"]
     assert [path.stem for path in BENCHES] == sorted(names)
 
 
