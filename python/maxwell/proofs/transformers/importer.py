@@ -9,7 +9,11 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
+import maxwell._native as native
 from maxwell.errors import ProofError
+from maxwell.proofs.transformers.agreement import Agreement, measure_agreement
 from maxwell.proofs.transformers.checkpoint_config import parse_config, parse_end_tokens
 from maxwell.proofs.transformers.checkpoint_files import (
     DirectoryFiles,
@@ -19,6 +23,7 @@ from maxwell.proofs.transformers.checkpoint_files import (
 )
 from maxwell.proofs.transformers.checkpoint_weights import map_weights
 from maxwell.proofs.transformers.embedding_config import read_output_config
+from maxwell.proofs.transformers.float_model import FloatModel
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX, HubFiles
 from maxwell.proofs.transformers.limits import LAYERS_MAX
 from maxwell.proofs.transformers.manifest import (
@@ -27,11 +32,15 @@ from maxwell.proofs.transformers.manifest import (
     TOKENIZER_FILE,
     WEIGHTS_FILE,
     Architecture,
+    Layer,
     Manifest,
     ModelSummary,
 )
-from maxwell.proofs.transformers.quantiser import Quantiser
+from maxwell.proofs.transformers.native_backend import native_errors
+from maxwell.proofs.transformers.proof_memory import provable_lengths
+from maxwell.proofs.transformers.quantiser import QuantisedModel, Quantiser
 from maxwell.proofs.transformers.safetensors_reader import find_weight_files, read_headers
+from maxwell.proofs.transformers.text_codec import TextCodec
 from maxwell.proofs.transformers.tokenizer_import import import_tokenizer
 from maxwell.units import format_bytes
 
@@ -42,7 +51,6 @@ if TYPE_CHECKING:
     from maxwell.proofs.transformers.checkpoint_files import CheckpointFiles, JsonObject
     from maxwell.proofs.transformers.checkpoint_weights import CheckpointWeights
     from maxwell.proofs.transformers.embedding_config import OutputConfig
-    from maxwell.proofs.transformers.quantiser import QuantisedModel
     from maxwell.proofs.transformers.tokenizer_import import ImportedTokenizer
 
 _HUB_URL: Final = re.compile(
@@ -101,19 +109,35 @@ def describe_checkpoint(source: str | os.PathLike[str]) -> CheckpointInfo:
     Raises:
         ProofError: as for `import_checkpoint`.
     """
-    return _check(os.fspath(source), _ignore).info
+    checkpoint = _check(os.fspath(source), _ignore)
+    # The proof limits depend only on the shape, so any valid constants will do.
+    constants = dict.fromkeys(Layer.__struct_fields__, 0)
+    layer = Layer(**constants | {"attention_epsilon": 1, "mlp_epsilon": 1})
+    shape = QuantisedModel((layer,) * checkpoint.config.layers, 1, 1.0, can_overflow=False)
+    total, reply = provable_lengths(_architecture(checkpoint, shape))
+    return msgspec.structs.replace(
+        checkpoint.info, provable_length=total, provable_reply_length=reply
+    )
 
 
 def import_checkpoint(
-    source: str | os.PathLike[str], directory: Path, progress: Callable[[str], None] | None = None
-) -> None:
-    """Converts a checkpoint to integers. The result is the same on every machine.
+    source: str | os.PathLike[str],
+    directory: Path,
+    progress: Callable[[str], None] | None = None,
+    *,
+    hiding: bool = False,
+) -> Agreement:
+    """Converts a checkpoint to integers. The files are the same on every machine.
 
     Args:
         source: `hf:OWNER/NAME`, `hf:OWNER/NAME@REVISION` or a directory.
         directory: receives architecture.json, weights.bin, tokenizer.json and, if the model has a
             template, chat_template.jinja. A failed conversion leaves its files unchanged.
         progress: receives one line of text for each step.
+        hiding: whether to round the public constants, so that they reveal no weight.
+
+    Returns:
+        How closely the integer model follows the checkpoint on sample text.
 
     Raises:
         ProofError: MX1740 listing everything that is unsupported; MX1741 if a file is missing or
@@ -147,7 +171,8 @@ def import_checkpoint(
     try:
         directory.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".import-", dir=directory) as staging:
-            _write_model(checkpoint, weights, Path(staging), report)
+            _write_model(checkpoint, weights, Path(staging), report, hiding=hiding)
+            agreement = _compare(checkpoint, weights, Path(staging), report)
             (directory / CHAT_TEMPLATE_FILE).unlink(missing_ok=True)
             for name in (WEIGHTS_FILE, TOKENIZER_FILE, CHAT_TEMPLATE_FILE, ARCHITECTURE_FILE):
                 if (path := Path(staging, name)).exists():
@@ -155,6 +180,7 @@ def import_checkpoint(
     except OSError as error:
         message = f"cannot write the imported model to {directory}: {error.strerror}"
         raise ProofError(message, code="MX1743", hint=_SPACE_HINT) from error
+    return agreement
 
 
 def _ignore(_line: str) -> None:
@@ -208,7 +234,7 @@ def _check(source: str, progress: Callable[[str], None]) -> _Checkpoint:
         key_heads=config.key_heads,
         hidden=config.hidden,
         vocabulary=config.vocabulary,
-        context_length=config.context_length,
+        context_length=output.max_input_tokens,
         parameters=int16_count + int64_count,
         checkpoint_bytes=sum(files.size(name) or 0 for name in weight_files),
         weight_bytes=2 * int16_count + 8 * int64_count,
@@ -252,9 +278,11 @@ def _write_model(
     weights: CheckpointWeights,
     directory: Path,
     progress: Callable[[str], None],
+    *,
+    hiding: bool,
 ) -> None:
     with (directory / WEIGHTS_FILE).open("wb") as file:
-        model = Quantiser(checkpoint.config, file, progress).write(weights)
+        model = Quantiser(checkpoint.config, file, progress, hiding=hiding).write(weights)
         assert file.tell() == checkpoint.info.weight_bytes, "BUG: wrong weight file size"
     if model.can_overflow:
         progress("Note: an extreme input could overflow this model; it would fail with an error")
@@ -262,6 +290,27 @@ def _write_model(
     if checkpoint.tokenizer.chat_template is not None:
         (directory / CHAT_TEMPLATE_FILE).write_bytes(checkpoint.tokenizer.chat_template)
     (directory / ARCHITECTURE_FILE).write_text(_architecture(checkpoint, model).encode(), "ascii")
+
+
+def _compare(
+    checkpoint: _Checkpoint,
+    weights: CheckpointWeights,
+    directory: Path,
+    progress: Callable[[str], None],
+) -> Agreement:
+    progress("Comparing the integer model with the checkpoint")
+    text, tokenizer = (directory / ARCHITECTURE_FILE).read_text("ascii"), checkpoint.tokenizer
+    architecture = Architecture.parse(text)
+    manifest = Manifest.parse(architecture.manifest)
+    codec = TextCodec(manifest, tokenizer.tokenizer_json, tokenizer.chat_template)
+    with native_errors():
+        engine = native.TransformerEngine(text, str(directory / WEIGHTS_FILE))
+    reference = FloatModel(checkpoint.config, weights)
+    agreement = measure_agreement(engine, reference, architecture, codec)
+    progress(f"Agreement: {agreement.describe()}")
+    if warning := agreement.warning():
+        progress(f"Warning: {warning}")
+    return agreement
 
 
 def _architecture(checkpoint: _Checkpoint, model: QuantisedModel) -> Architecture:

@@ -166,6 +166,10 @@ class ModelSummary(msgspec.Struct, frozen=True, kw_only=True):
     hidden: int
     vocabulary: int
     context_length: int
+    provable_length: int | None = None
+    """The most tokens that a proof covers, including a decoder's reply of one token."""
+    provable_reply_length: int | None = None
+    """The longest provable reply to a prompt of one token; None for an encoder."""
     parameters: int
     """Number of values in the imported weight file."""
     weight_bytes: int

@@ -13,7 +13,8 @@ from maxwell.proofs.commitment_refresh import refresh_commitment
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT, check_proof_allowed, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT
-from maxwell.proofs.transformers import proof_memory, registration
+from maxwell.proofs.transformers import proof_memory, proof_size, registration
+from maxwell.proofs.transformers.agreement import Agreement
 from maxwell.proofs.transformers.native_backend import commit, native_errors, weight_sizes
 from maxwell.proofs.transformers.proof import TransformerProof, to_embedding
 from maxwell.proofs.transformers.sampling import Sampler
@@ -159,6 +160,11 @@ class TransformerModel:
         return weight_sizes(self.files.header.architecture_json)[1]
 
     @property
+    def agreement(self) -> Agreement | None:
+        """The import's comparison with the float checkpoint; None if it was not recorded."""
+        return Agreement.load(self.files.directory)
+
+    @property
     def proofs_left(self) -> int | None:
         """Proofs left until the hidden weights need a new commitment; None for public weights."""
         hidden, _ = self.files.current_commitment()
@@ -212,19 +218,26 @@ class TransformerModel:
         return lineage_bytes(self.files.directory)
 
     def proof_bytes(self, prompt_length: int, reply_length: int = 0) -> int:
-        """Estimates the size of a proof file without the tokenizer, including `history_bytes`."""
-        positions = prompt_length + reply_length
-        size = proof_memory.proof_bytes(self.files.header, positions, reply_length)
-        return size + self.history_bytes
+        """Returns an upper bound on the size of a proof file without the tokenizer.
+
+        It includes `history_bytes` and a context of up to 1 KiB.
+        """
+        header, positions = self.files.header, prompt_length + reply_length
+        proof_memory.check_length(header.architecture_json, positions, reply_length)
+        return proof_size.proof_bytes(header, prompt_length, reply_length) + self.history_bytes
 
     def check_proof_size(self, prompt_length: int, reply_length: int, bytes_max: int) -> None:
-        """Raises MX1748 if `proof_bytes` exceeds a limit."""
-        if (size := self.proof_bytes(prompt_length, reply_length)) <= bytes_max:
+        """Raises MX1748 if `proof_bytes`, after any refresh that is due, exceeds a limit."""
+        size, history = self.proof_bytes(prompt_length, reply_length), self.history_bytes
+        refresh = proof_size.refresh_bytes(self.files.header) if self.hiding else 0
+        # `proofs_left` reads the whole history, so it is checked only near the limit.
+        if size + refresh > bytes_max and self.proofs_left == 0:
+            size, history = size + refresh, history + refresh
+        if size <= bytes_max:
             return
-        history = self.history_bytes
         cause = f", including {format_bytes(history)} of refresh history" if history else ""
         raise ProofError(
-            f"the proof would take about {format_bytes(size)}{cause}, but the limit is "
+            f"the proof would take up to {format_bytes(size)}{cause}, but the limit is "
             f"{format_bytes(bytes_max)}",
             code="MX1748",
             hint="register the model with --zk and different --openings to get a new digest"

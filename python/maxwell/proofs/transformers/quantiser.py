@@ -114,12 +114,21 @@ def _out_of_range(name: str, reason: str) -> ProofError:
 
 
 class Quantiser:
-    """Writes `weights.bin` one tensor at a time."""
+    """Writes `weights.bin` one tensor at a time.
+
+    With `hiding`, every step that the header reveals is a power of two.
+    """
 
     def __init__(
-        self, config: ModelConfig, file: BinaryIO, progress: Callable[[str], None]
+        self,
+        config: ModelConfig,
+        file: BinaryIO,
+        progress: Callable[[str], None],
+        *,
+        hiding: bool = False,
     ) -> None:
         self._config, self._file, self._progress = config, file, progress
+        self._hiding = hiding
         root = math.sqrt(config.width)
         self._norm_step = root / NORM_LENGTH
         self._norm_length = NORM_LENGTH + root / 2
@@ -147,12 +156,16 @@ class Quantiser:
             layers, stream = self._write_blocks(weights.blocks, embedded)
         scale = self._write_final_norm(weights.final_norm)
         if weights.head is not None:
-            step = self._table_step(weights.head, is_head=True)
+            step = self._public_step(self._table_step(weights.head, is_head=True))
             self._write_table(weights.head, step)
             scale *= step
         elif self._config.tied:
             scale *= float(embedded.step[0])
         return QuantisedModel(layers, self._epsilon(stream), scale, self._can_overflow)
+
+    def _public_step(self, step: float) -> float:
+        """Rounds a step that is proportional to one weight and is part of ε or the output scale."""
+        return power_of_two(ceil_log2(step)) if self._hiding else step
 
     def _write_int64(self, values: Floats) -> Floats:
         rounded = np.rint(values)
@@ -193,7 +206,7 @@ class Quantiser:
                 positions += weights.token_types.read(0, 1)
             step = max(step, float(np.abs(positions).max()) / _POSITION_MAX)
         # With few significant bits, the first skip connection's multiplier is an exact integer.
-        step = round_up(step, 6)
+        step = self._public_step(round_up(step, 6))
         bound = self._write_table(weights.embeddings, step)
         if positions is not None:
             bound += np.abs(self._write_int64(positions / step)).max(axis=0)
@@ -378,7 +391,7 @@ class Quantiser:
         """Scales the output so that it is no longer than a normalised row, and returns its step."""
         gain, bias = self._read_norm(final_norm)
         length = float(np.abs(gain).max()) * self._norm_length + float(row_lengths(bias))
-        step = max(length / NORM_LENGTH, _STEP_MIN)
+        step = self._public_step(max(length / NORM_LENGTH, _STEP_MIN))
         self._write_int64(gain / step * (1 << 16))
         self._write_int64(bias / step * (1 << 16))
         return step
