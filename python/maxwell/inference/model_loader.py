@@ -21,6 +21,7 @@ from maxwell.proofs.npy_reader import load_array
 from maxwell.proofs.openings import TOTAL_DEFAULT
 from maxwell.proofs.profiles import SECURITY_DEFAULT
 from maxwell.proofs.prover import Model
+from maxwell.proofs.quantisation_calibration import Options
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -119,7 +120,9 @@ def _load(
         calibration = None
         if config.calibration:
             calibration = load_array(base_dir / config.calibration).astype(np.float64)
-        network = load_onnx(base_dir / config.onnx, calibration=calibration)
+        network = load_onnx(
+            base_dir / config.onnx, calibration=calibration, options=Options(hiding=config.hiding)
+        )
         openings = TOTAL_DEFAULT if config.hiding else 0
         used_bytes = _check_memory(config, network, openings, config.security, available_bytes)
         return Model(network, hiding=config.hiding, security=config.security), used_bytes

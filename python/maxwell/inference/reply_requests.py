@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-import maxwell._native as native
 from maxwell.errors import ConfigError, ProofError
 from maxwell.inference.prompt_file import Prompt, line_error, read_prompts
-from maxwell.proofs.transformers.native_backend import native_errors
+from maxwell.proofs.transformers.proof_memory import check_length
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -23,10 +22,7 @@ if TYPE_CHECKING:
 REPLY_PROOF_BYTES_MAX: Final = 48 << 20
 """Size limit for the proof of a reply, which must fit in one 64 MiB frame to the prover."""
 WITNESS_CELLS_MAX: Final = 600_000_000
-"""Limit on an order's size, so that an honest agent's proof fits in `REPLY_PROOF_BYTES_MAX`.
-
-A proof of this many cells is projected to take 26 MB at 100 bits of security.
-"""
+"""Limit on an order's size. A commitment also checks the size of its own proof."""
 
 
 class ReplyRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,8 +90,7 @@ def load_requests(
 def _check_size(model: TransformerModel, tokens: Sequence[int], max_tokens: int) -> None:
     model.check_prompt(tokens, max_tokens)
     positions, architecture = len(tokens) + max_tokens, model.files.header.architecture_json
-    with native_errors():
-        cells = native.transformer_witness_cells(architecture, positions, max_tokens)
+    cells = check_length(architecture, positions, max_tokens)
     if cells > WITNESS_CELLS_MAX:
         raise ProofError(
             f"the proof of {positions:,} tokens would be too large to deliver: it has {cells:,} "

@@ -381,6 +381,9 @@ def _weights(
             code="MX1704",
         )
     scales = np.maximum(peaks / top, GRID_MIN).astype(np.float32).astype(np.float64)
+    if options.hiding:
+        mantissas, exponents = np.frexp(scales)
+        scales = np.ldexp(np.ceil(8 * mantissas) / 8, exponents)
     shape = [1] * real.ndim
     shape[axis] = scales.size
     ints = np.clip(np.rint(real / scales.reshape(shape)), -top, top)

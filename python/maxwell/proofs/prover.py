@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,7 @@ from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_DEFAULT, format_proofs_left, opened_before, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
 from maxwell.proofs.proof import Proof
+from maxwell.proofs.quantisation_calibration import Options
 from maxwell.proofs.weight_commitment_state import HidingCommitment, encode_lineage, first_header
 
 if TYPE_CHECKING:
@@ -24,7 +26,6 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from maxwell._native import ProofModel as Registered
-    from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.weight_commitment_state import Lineage
 
 
@@ -32,7 +33,7 @@ class Model:
     """A network with a commitment to its weights, identified by a digest.
 
     Args:
-        network: Network to register.
+        network: Network to register. Import it with `Options(hiding=True)` for a hiding model.
         hiding: Whether proofs hide weights and activations (tier T4). A hiding model has a secret
             seed and a limited number of proofs; `save` persists the seed and the count.
         openings: Allowed uses of each commitment to secret weights. Two are reserved for refreshes.
@@ -87,6 +88,8 @@ class Model:
     ) -> Model:
         """Imports an ONNX file (`maxwell.proofs.load_onnx`) and registers it."""
         check_security(security)
+        if hiding:
+            options = replace(options or Options(), hiding=True)
         network = load_onnx(path, calibration=calibration, options=options)
         return cls(network, hiding=hiding, openings=openings, security=security)
 
@@ -338,7 +341,7 @@ def prove(
         The proof. Read the output from `result` and check it with `verify`.
     """
     if isinstance(model, str | Path):
-        model = load_onnx(model)
+        model = load_onnx(model, options=Options(hiding=zk))
     if isinstance(model, Network):
         model = Model(model, hiding=zk, security=security)
     return model.prove(x, context=context, hide_input=hide_input)

@@ -59,6 +59,12 @@ class Options:
 
     This corrects the operations in `Network.imprecise_operations`, and changes the model's digest.
     """
+    hiding: bool = False
+    """Whether to round the scales of float weights, which a header reveals, to three bits.
+
+    Otherwise each scale is proportional to a channel's largest weight. `Model.from_onnx` sets this
+    for a hiding model; set it yourself if you pass the network to `Model`.
+    """
 
     def __post_init__(self) -> None:
         """Raises `ProofError` (MX1703) if an option is invalid."""

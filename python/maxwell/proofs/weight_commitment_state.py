@@ -210,10 +210,12 @@ def decode_lineage(data: bytes) -> Lineage:
 
 
 def lineage_bytes(model_dir: Path) -> int:
-    """Returns the approximate size of a stored model's encoded lineage, without reading it."""
+    """Bounds the size of a stored model's encoded lineage, without reading it."""
     links = (model_dir / COMMITMENTS_DIR).glob("[0-9]*/link.bin")
-    # All headers of a model have the same size.
-    return sum(link.stat().st_size + link.with_name("header.bin").stat().st_size for link in links)
+    # All headers of a model have the same size. CBOR adds at most 12 bytes to each entry.
+    return sum(
+        12 + link.stat().st_size + link.with_name("header.bin").stat().st_size for link in links
+    )
 
 
 def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:

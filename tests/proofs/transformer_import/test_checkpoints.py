@@ -90,7 +90,7 @@ def test_manifest_covers_the_tokenizer_and_template(source):
     assert manifest.special_tokens == {"bos_token": "<|im_start|>", "eos_token": "<|im_end|>"}
     assert describe_checkpoint(source).weight_bytes == len(files["weights.bin"])
     assert "34 KiB on disk" in lines[0]
-    assert lines[-1] == "Converted 2 of 2 layers"
+    assert "Converted 2 of 2 layers" in lines
 
 
 def test_manifest_is_printable_ascii_and_canonical(source):

@@ -125,6 +125,8 @@ def import_model(
     percentile: float | None,
     per_tensor: bool,
     rescale_dead_channels: bool,
+    *,
+    hiding: bool = False,
 ) -> Network:
     """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
     from maxwell.proofs.importer import STANDARD, load_onnx
@@ -136,6 +138,7 @@ def import_model(
         percentile=99.99 if percentile is None else percentile,
         per_channel=not per_tensor,
         rescale_dead_channels=rescale_dead_channels,
+        hiding=hiding,
     )
     samples = None if calibration is None else load_array(calibration)
     with stages.stage("import", f"importing {file}"):
@@ -207,17 +210,17 @@ def register(
             "a transformer",
         )
         model = register_transformer(settings, file, zk=zk, openings=openings, security=security)
-        directory = model.files.directory
+        directory, agreement = model.files.directory, {"agreement": model.agreement}
     else:
         _check_model_file(file)
         stages = Stages(settings)
         network = import_model(
-            stages, path, calibration, percentile, per_tensor, rescale_dead_channels
+            stages, path, calibration, percentile, per_tensor, rescale_dead_channels, hiding=zk
         )
         weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
         with stages.stage("commit", f"committing to {weights:,} weights"):
             model = Model(network, hiding=zk, openings=openings or TOTAL_DEFAULT, security=security)
-        directory = model.save()
+        directory, agreement = model.save(), {}
     if json:
         import msgspec
 
@@ -228,7 +231,7 @@ def register(
             "security": security,
             "proofs_left": model.proofs_left,
         }
-        click.echo(msgspec.json.encode({"schema": "maxwell.model/1", **about}))
+        click.echo(msgspec.json.encode({"schema": "maxwell.model/1", **about, **agreement}))
     else:
         click.echo(model.digest)
     return 0

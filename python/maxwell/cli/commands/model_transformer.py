@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.ui import transformer_inspect_output as output
-from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.console import print_data, print_note, print_warning
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
@@ -29,7 +29,9 @@ def import_progress(settings: Settings, show_step: Callable[[str], None]) -> Cal
 
     def report(message: str) -> None:
         text = message[:1].lower() + message[1:]
-        if not text.startswith("note: "):
+        if text.startswith("warning: "):
+            print_warning(text.removeprefix("warning: "))
+        elif not text.startswith(("note: ", "agreement: ")):
             show_step(text)
         elif not settings.quiet:
             print_note(text)

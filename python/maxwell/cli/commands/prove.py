@@ -311,7 +311,7 @@ def _resolve_model(
         store.load(digest).to_ints(data)
         with stages.stage("commit", "committing to the weights"):
             return Model.stored(digest, store)
-    network = import_model(stages, path, *import_args)
+    network = import_model(stages, path, *import_args, hiding=zk)
     network.to_ints(data)
     with stages.stage("commit", "committing to the weights"):
         model = Model(network, hiding=zk, security=security or SECURITY_DEFAULT)

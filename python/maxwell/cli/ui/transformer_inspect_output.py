@@ -9,7 +9,9 @@ import msgspec
 from maxwell.cli.ui.console import printable
 from maxwell.proofs.openings import format_proofs_left
 from maxwell.proofs.profiles import Profile
+from maxwell.proofs.transformers.agreement import Agreement  # noqa: TC001 (msgspec reads it)
 from maxwell.proofs.transformers.manifest import ModelSummary
+from maxwell.proofs.transformers.proof_memory import provable_lengths
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
@@ -40,6 +42,7 @@ class TransformerInspection(ModelSummary, frozen=True, kw_only=True):
     proofs_left: int | None = None
     disk_bytes: int | None = None
     folder: str | None = None
+    agreement: Agreement | None = None
 
 
 def inspect_checkpoint(source: str) -> TransformerInspection:
@@ -53,6 +56,7 @@ def inspect_checkpoint(source: str) -> TransformerInspection:
 def inspect_stored(model: TransformerModel) -> TransformerInspection:
     """Describes a registered model without loading its weights."""
     architecture = model.architecture
+    total, reply = provable_lengths(architecture)
     return TransformerInspection(
         name=model.name,
         family=model.manifest.family,
@@ -64,6 +68,9 @@ def inspect_stored(model: TransformerModel) -> TransformerInspection:
         hidden=architecture.hidden,
         vocabulary=architecture.vocabulary,
         context_length=model.manifest.max_input_tokens,
+        provable_length=total,
+        provable_reply_length=reply,
+        agreement=model.agreement,
         parameters=model.files.about.parameters,
         weight_bytes=model.weight_bytes,
         has_chat_template=model.manifest.chat_template_sha256 is not None,
@@ -87,6 +94,11 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
         left = format_proofs_left(data.proofs_left)
         profile = f"{profile}; {left}, {data.openings} openings in total"
     disk = None if data.disk_bytes is None else f"{format_bytes(data.disk_bytes)} in {data.folder}"
+    provable = f"{data.provable_length:,} tokens"
+    if data.provable_reply_length is not None:
+        provable += " of prompt and reply"
+        if (total := data.provable_reply_length + 1) != data.provable_length:
+            provable += f"; down to {total:,} with a long reply"
     rows = [
         ("model", data.name),
         ("digest", data.digest or "unknown until the model is registered"),
@@ -98,9 +110,12 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
         ("heads", f"{data.heads} query, {data.key_heads} key and value"),
         ("vocabulary", f"{data.vocabulary:,} tokens"),
         ("context", f"{data.context_length:,} tokens"),
+        ("provable", provable),
         ("chat template", "yes" if data.has_chat_template else "no"),
         ("weights", f"{data.parameters:,} ({format_bytes(data.weight_bytes)})"),
         ("disk use", disk),
+        ("agreement", data.agreement.describe() if data.agreement else None),
+        ("warning", data.agreement.warning() if data.agreement else None),
         *(("note", note) for note in data.notes),
     ]
     table = Table.grid(padding=(0, 2, 0, 0))

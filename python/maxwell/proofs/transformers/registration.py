@@ -79,7 +79,9 @@ def register(
     pinned = files.pinned_source if isinstance(files, HubFiles) else None
     try:
         with store.staging(private=hidden is not None) as staging:
-            import_checkpoint(pinned or source, staging, progress)
+            import_checkpoint(pinned or source, staging, progress, hiding=hidden is not None).save(
+                staging
+            )
             architecture = (staging / ARCHITECTURE_FILE).read_text()
             about = TransformerMetadata(
                 format=TRANSFORMER_FORMAT,
@@ -104,6 +106,8 @@ def register(
             if digest in _transformers(store):  # A repair keeps the recorded names.
                 (staging / "about.json").unlink(missing_ok=True)
             _publish(staging, store.folder / digest)
+        if hidden is not None:
+            _repair_unrounded(store, pinned or source, about.parameters)
         _record_source(store, digest, name, fingerprint, pinned)
     except OSError as error:
         raise write_error(store.folder, error) from error
@@ -185,6 +189,26 @@ def _find_reusable(
                 stored.load_prover(engine, hidden, header)
                 return digest
     return None
+
+
+def _repair_unrounded(store: ModelStore, source: str, parameters: int) -> None:
+    """Repairs hiding models from releases that converted them like public ones."""
+    from maxwell.proofs.transformers.importer import import_checkpoint
+
+    for digest, about in _transformers(store).items():
+        if about.hiding and about.parameters == parameters and not _is_intact(store, digest):
+            with store.staging(private=True) as staging:
+                import_checkpoint(source, staging)
+                if source_sha256(staging) == about.source_sha256:
+                    _publish(staging, store.folder / digest)
+
+
+def _is_intact(store: ModelStore, digest: str) -> bool:
+    with suppress(OSError, ProofError):
+        stored = StoredTransformer(store, digest)
+        stored.load_codec()
+        return source_sha256(stored.directory) == stored.about.source_sha256
+    return False
 
 
 def _has_future_proofs(hidden: HidingCommitment, header: bytes) -> bool:
