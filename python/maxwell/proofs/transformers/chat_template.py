@@ -10,12 +10,14 @@ import json
 import os
 import subprocess
 import sys
+from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
+from maxwell.proofs.transformers.checkpoint_files import quote
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -27,6 +29,9 @@ TIMEOUT_S: Final = 120
 """Wall-clock limit, for a child process that is stopped or starved."""
 BATCH_MAX: Final = 4_096
 """Conversations per child process: about as many as a typical template renders in 0.25 s."""
+DATE: Final = "2024-07-26"
+"""What `strftime_now` formats, so that a verifier gets the same prompt on any day. Llama 3's
+templates fall back to the same date."""
 
 _WORKER: Final = Path(__file__).with_name("chat_template_worker.py")
 
@@ -46,13 +51,35 @@ def render_template(
     """
     if find_spec("jinja2") is None:
         import_optional("jinja2")
-    variables = {**special_tokens, "add_generation_prompt": True, "tools": None}
+    variables = {**special_tokens, "add_generation_prompt": True, "tools": None, "documents": None}
     done = 0
     while done < len(conversations):
         batch = _next_batch(conversations[done : done + BATCH_MAX], characters_max)
         for text in _run_worker(template, batch, variables, characters_max):
             done += 1
             yield text
+
+
+@lru_cache(maxsize=8)
+def template_notes(
+    template: str, special_tokens: tuple[tuple[str, str], ...], characters_max: int
+) -> tuple[str, ...]:
+    """Tries a template at import. A failure is only a note, because raw prompts still work."""
+    chats = [[{"role": "user", "content": "Hello"}]]
+    try:
+        [text] = render_template(
+            template, chats, dict(special_tokens), characters_max=characters_max
+        )
+        reason = None if text else "its output is empty"
+    except ProofError as error:
+        if error.code != "MX1747":
+            raise
+        reason = quote(error.message.partition(": ")[2])
+    if reason:
+        return (f"the chat template cannot render a user message: {reason}; --raw prompts work",)
+    if "strftime_now" in template:
+        return (f"the chat template uses its own fallback date or {DATE}, never today's date",)
+    return ()
 
 
 def _next_batch(
@@ -79,6 +106,7 @@ def _run_worker(
         "conversations": conversations,
         "variables": variables,
         "characters_max": characters_max,
+        "date": DATE,
         "cpu_s": CPU_S,
         "memory_bytes": MEMORY_BYTES,
     }
@@ -87,7 +115,8 @@ def _run_worker(
             [sys.executable, "-I", "-S", str(_WORKER)],
             input=json.dumps(request).encode(),
             capture_output=True,
-            env={name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ},
+            env={"TZ": "UTC"}
+            | {name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ},
             timeout=TIMEOUT_S,
             check=False,
         )

@@ -11,6 +11,7 @@ import re
 import resource
 import sys
 import time
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -24,8 +25,16 @@ def _raise_exception(message: object) -> None:
     raise ValueError(message)
 
 
-def _to_json(value: object, indent: int | None = None, *, sort_keys: bool = False) -> str:
-    return json.dumps(value, ensure_ascii=False, indent=indent, sort_keys=sort_keys)
+def _to_json(
+    value: object,
+    ensure_ascii: bool = False,
+    indent: int | str | None = None,
+    separators: tuple[str, str] | None = None,
+    sort_keys: bool = False,
+) -> str:
+    return json.dumps(
+        value, ensure_ascii=ensure_ascii, indent=indent, separators=separators, sort_keys=sort_keys
+    )
 
 
 def _compile(source: str) -> Template:
@@ -36,7 +45,7 @@ def _compile(source: str) -> Template:
         trim_blocks=True, lstrip_blocks=True, extensions=["jinja2.ext.loopcontrols"]
     )
     environment.filters["tojson"] = _to_json  # pyright: ignore[reportUnknownMemberType]
-    # A verifier must be able to reproduce the prompt, so randomness and the clock are unavailable.
+    # A verifier must be able to reproduce the prompt, so randomness is unavailable.
     del environment.filters["random"], environment.globals["lipsum"]  # pyright: ignore[reportUnknownMemberType]
     # `generation` blocks only mark text for training.
     source = re.sub(r"(\{%[-+]?\s*(?:end)?)generation(\s*[-+]?%\})", r"\1with\2", source)
@@ -52,6 +61,19 @@ def _render(template: Template, variables: dict[str, object], characters_max: in
             raise ValueError(f"its output is longer than {characters_max:,} characters")
         parts.append(part)
     return "".join(parts)
+
+
+def _render_with_date(
+    template: Template, variables: dict[str, object], characters_max: int, date: str
+) -> str:
+    """Defines `strftime_now` only if the template has no fallback of its own."""
+    from jinja2 import UndefinedError
+
+    try:
+        return _render(template, variables, characters_max)
+    except UndefinedError:
+        clock = {"strftime_now": datetime.fromisoformat(date).strftime}
+        return _render(template, variables | clock, characters_max)
 
 
 def _lower_limit(kind: int, value: int) -> None:
@@ -72,7 +94,9 @@ def main() -> None:
         started, characters = time.process_time(), 0
         for messages in request["conversations"]:
             variables = request["variables"] | {"messages": messages}
-            text = _render(template, variables, request["characters_max"])
+            text = _render_with_date(
+                template, variables, request["characters_max"], request["date"]
+            )
             _respond("text", text)
             characters += len(text)
             if (

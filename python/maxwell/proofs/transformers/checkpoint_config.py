@@ -44,7 +44,7 @@ _MODEL_CLASSES: Final = {
 
 
 class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of config.json that affect the arithmetic, under common names."""
+    """The settings of config.json that affect the result, under common names."""
 
     family: Family
     vocabulary: int
@@ -65,6 +65,7 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
     scale_scores_by_head_size: bool = True
     scale_scores_by_layer: bool = False
     rope_frequencies: tuple[int, ...] = ()
+    tokenizer_class: str = ""
 
     @property
     def context_length(self) -> int:
@@ -147,6 +148,8 @@ def parse_config(values: JsonObject, problems: list[str]) -> ModelConfig | None:
     settings.require("is_encoder_decoder", False, "an encoder-decoder model")
     if family not in get_args(Family):
         return None
+    is_causal = family != "bert"
+    settings.require("is_causal", is_causal, f"changing the attention mask of {family}")
     problems.extend(
         f"architecture {quote(name)}: task heads are not supported; "
         "a model can only generate text or compute embeddings"
@@ -162,7 +165,7 @@ def parse_config(values: JsonObject, problems: list[str]) -> ModelConfig | None:
         problems.append(f"head size {config.head_size}: it must be even and from 2 to 256")
     if (count := sum(config.weight_counts())) > WEIGHTS_MAX:
         problems.append(f"{count:,} weights: the limit is {WEIGHTS_MAX:,}")
-    return config
+    return msgspec.structs.replace(config, tokenizer_class=str(values.get("tokenizer_class") or ""))
 
 
 def _head_size(settings: Settings, width: int, heads: int) -> int:

@@ -16,6 +16,7 @@ from maxwell.proofs.transformers.checkpoint_files import (
     read_json,
     read_object,
 )
+from maxwell.proofs.transformers.ignored_settings import embedding_notes
 from maxwell.proofs.transformers.manifest import Output
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ class OutputConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_input_tokens: int
     normalize: bool = False
     lowercase: bool = False
+    notes: tuple[str, ...] = ()
 
 
 def read_output_config(
@@ -71,6 +73,7 @@ def read_output_config(
         max_input_tokens=min(length, config.context_length),
         normalize="Normalize" in kinds,
         lowercase=settings.flag("do_lower_case", default=False),
+        notes=tuple(embedding_notes(settings.values)),
     )
 
 

@@ -25,6 +25,7 @@ from maxwell.proofs.transformers.checkpoint_weights import map_weights
 from maxwell.proofs.transformers.embedding_config import read_output_config
 from maxwell.proofs.transformers.float_model import FloatModel
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX, HubFiles
+from maxwell.proofs.transformers.ignored_settings import model_notes
 from maxwell.proofs.transformers.limits import LAYERS_MAX
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
@@ -57,18 +58,6 @@ _HUB_URL: Final = re.compile(
     r"(?:https?://(?:huggingface|hf)\.co/|hf://)([\w.-]+/[\w.-]+)", re.ASCII
 )
 _SPACE_HINT: Final = "free some space, or move the model store to another disk"
-_IGNORED_DECODING_SETTINGS: Final = {
-    "repetition_penalty": 1,
-    "no_repeat_ngram_size": 0,
-    "num_beams": 1,
-    "min_length": 0,
-    "min_new_tokens": 0,
-    "bad_words_ids": list[int](),
-    "suppress_tokens": list[int](),
-    "forced_bos_token_id": None,
-    "forced_eos_token_id": None,
-}
-"""Settings of generation_config.json that change a greedy reply, with their neutral values."""
 
 
 class CheckpointInfo(ModelSummary, frozen=True, kw_only=True):
@@ -239,7 +228,7 @@ def _check(source: str, progress: Callable[[str], None]) -> _Checkpoint:
         checkpoint_bytes=sum(files.size(name) or 0 for name in weight_files),
         weight_bytes=2 * int16_count + 8 * int64_count,
         has_chat_template=tokenizer.chat_template is not None,
-        notes=_notes(config, values, generation or {}),
+        notes=(*_notes(config, values, generation or {}), *output.notes, *tokenizer.notes),
     )
     return _Checkpoint(files, config, output, tokenizer, end_tokens, weight_files, weights, info)
 
@@ -253,14 +242,7 @@ def _notes(config: ModelConfig, values: JsonObject, generation: JsonObject) -> t
         )
     if values.get("architectures") in (["BertForMaskedLM"], ["BertForPreTraining"]):
         notes.append("the pretraining head is not imported; the model computes embeddings")
-    ignored = [
-        name
-        for name, neutral in _IGNORED_DECODING_SETTINGS.items()
-        if generation.get(name) not in (None, neutral)
-    ]
-    if ignored:
-        notes.append(f"decoding ignores {', '.join(ignored)} in generation_config.json")
-    return tuple(notes)
+    return (*notes, *model_notes(values, generation))
 
 
 def _unsupported(source: str, problems: list[str]) -> ProofError:

@@ -6,6 +6,7 @@ import hashlib
 import json
 import zlib
 from functools import cached_property
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ProofError
@@ -171,10 +172,29 @@ class TextCodec:
 
         Different token sequences can have the same text, and a model replies differently to each.
         """
+        tokens = list(tokens)
+        # A raw prompt is framed by tokens such as `<s>`, which are not part of its text.
+        frame = self._encode("", add_special_tokens=True)
+        bodies = [(tokens, False)]
+        if 0 < len(frame) <= len(tokens):
+            start = next((i for i, token in enumerate(frame) if token != tokens[i]), len(frame))
+            bodies.append((tokens[start : len(tokens) - len(frame) + start], True))
         return any(
-            list(tokens) == self._encode(self.decode(tokens, skip_special=added), added)
-            for added in (False, True)
+            tokens == self._encode(text, framed)
+            for body, framed in bodies
+            for text in self._source_texts(body)
         )
+
+    def _source_texts(self, tokens: list[int]) -> Iterator[str]:
+        """Yields the texts that `tokens` may come from, given how SentencePiece adds spaces."""
+        text = self.decode(tokens, skip_special=False)
+        yield text
+        # Decoding drops a leading space, but encoding adds none to a text that starts with one.
+        if text[:1] in ("", " "):
+            yield f" {text}"
+        # The older layout adds a space after every added token, and decoding drops only the first.
+        runs = groupby(tokens, set(self._tokenizer.added_tokens).__contains__)
+        yield "".join(self.decode(list(run), skip_special=False) for _, run in runs)
 
     def count_unknown(self, tokens: Sequence[int]) -> int:
         """Counts the tokens, such as `[UNK]`, that stand for text outside the vocabulary."""

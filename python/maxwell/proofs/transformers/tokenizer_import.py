@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, Final
+import re
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.proofs.optional_imports import import_optional
+from maxwell.proofs.transformers.added_tokens import add_tokens, named_tokens, token_text
+from maxwell.proofs.transformers.chat_template import template_notes
 from maxwell.proofs.transformers.checkpoint_files import (
     JsonObject,
     as_list,
@@ -17,9 +20,13 @@ from maxwell.proofs.transformers.checkpoint_files import (
     read_object,
     read_text,
 )
-from maxwell.proofs.transformers.text_codec import TEMPLATE_BYTES_MAX
+from maxwell.proofs.transformers.ignored_settings import note_ignored, unknown_tokenizer_settings
+from maxwell.proofs.transformers.text_codec import TEMPLATE_BYTES_MAX, TEXT_BYTES_MAX
+from maxwell.proofs.transformers.tokenizer_settings import apply_settings, tokenizer_class
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.proofs.transformers.checkpoint_config import ModelConfig
     from maxwell.proofs.transformers.checkpoint_files import CheckpointFiles
 
@@ -27,11 +34,15 @@ _SPECIAL_NAMES: Final = tuple(
     f"{role}_token" for role in ("bos", "eos", "unk", "sep", "pad", "cls", "mask")
 )
 _SPECIAL_LENGTH_MAX: Final = 256
-"""Keeps the manifest below 64 KiB, at 12 bytes per escaped character."""
-_WORDPIECE_DEFAULTS: Final = {
-    f"{role}_token": f"[{role.upper()}]" for role in ("unk", "sep", "pad", "cls", "mask")
+_SPECIAL_COUNT_MAX: Final = 16
+"""These two limits keep the manifest below 64 KiB, at 12 bytes per escaped character."""
+_DEFAULT_TOKENS: Final = {
+    "BertTokenizer": {
+        f"{role}_token": f"[{role.upper()}]" for role in ("unk", "sep", "pad", "cls", "mask")
+    },
+    "GPT2Tokenizer": dict.fromkeys(("bos_token", "eos_token", "unk_token"), "<|endoftext|>"),
+    "LlamaTokenizer": {"bos_token": "<s>", "eos_token": "</s>", "unk_token": "<unk>"},
 }
-_BPE_DEFAULTS: Final = dict.fromkeys(("bos_token", "eos_token", "unk_token"), "<|endoftext|>")
 
 
 class ImportedTokenizer(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +53,8 @@ class ImportedTokenizer(msgspec.Struct, frozen=True, kw_only=True):
     special_tokens: dict[str, str]
     chat_end_tokens: list[int]
     """The tokenizer's end token if there is a chat template. Many configs omit it."""
+    notes: list[str]
+    """Where the result differs from Transformers."""
 
 
 def import_tokenizer(
@@ -51,48 +64,101 @@ def import_tokenizer(
 
     Returns None, and appends to `problems`, if the tokenizer is unsupported.
     """
-    settings = read_object(files, "tokenizer_config.json") or {}
-    special = _special_tokens(read_object(files, "special_tokens_map.json") or {})
-    special |= _special_tokens(settings)
-    if settings.get("auto_map"):
+    stated = _read_settings(files)
+    if stated.get("auto_map"):
         problems.append("tokenizer_config.json: custom tokenizer code is not supported")
-    spec = read_object(files, "tokenizer.json")
-    if spec is None:
-        spec = _convert_vocabulary(files, config, settings, special, problems)
+    saved = read_object(files, "tokenizer.json")
+    kind = tokenizer_class(
+        stated.get("tokenizer_class") or config.tokenizer_class, config.family, saved
+    )
+    # New special tokens are numbered in the order of `_SPECIAL_NAMES`.
+    settings: JsonObject = dict.fromkeys(_SPECIAL_NAMES) | _DEFAULT_TOKENS.get(kind, {}) | stated
+    spec = _convert_vocabulary(files, kind, settings, problems) if saved is None else saved
     if spec is None:
         return None
-    _apply_settings(spec, settings, lowercase=lowercase)
-    template = None if config.family == "bert" else _chat_template(files, settings)
-    try:
-        text = json.dumps(spec, ensure_ascii=False, sort_keys=True, separators=(",", ":"))
-        encoded = text.encode(), template.encode() if template else None
-        "".join(special.values()).encode()
-    except (UnicodeEncodeError, RecursionError) as error:
-        raise corrupt(
-            "the tokenizer files contain invalid Unicode or are nested too deeply"
-        ) from error
-    if len(encoded[1] or b"") > TEMPLATE_BYTES_MAX:
-        problems.append("the chat template is larger than 1 MiB")
-    vocabulary, added = _load(text)
+    notes = apply_settings(spec, kind, settings, lowercase=lowercase)
+    original = _serialize(spec)
+    vocabulary, added = _load(original)
+    listed = None
+    # Without a spare embedding the file can add nothing, and an offline cache may lack it.
+    if saved is None or (
+        len(vocabulary) < config.vocabulary and "added_tokens_decoder" not in settings
+    ):
+        listed = read_object(files, "added_tokens.json")
+    omitted = add_tokens(spec, settings, listed or {}, vocabulary, config.vocabulary)
+    notes += note_ignored(omitted, "the added tokens, because the model has no embedding left")
+    if saved is None and kind == "GPT2Tokenizer":
+        spec["post_processor"] = _post_processor(spec, settings)
+    if (encoded := _serialize(spec)) != original:
+        vocabulary, added = _load(encoded)
     largest = max((*vocabulary.values(), *added), default=0)
     if largest >= config.vocabulary:
         problems.append(
             f"the tokenizer has token {largest}, but the model has only {config.vocabulary} tokens"
         )
+    ignored = _ignored_settings(settings, vocabulary, added)
+    is_bpe = "merges" in as_object(spec.get("model"))  # Transformers never cleans up BPE text.
+    if settings.get("clean_up_tokenization_spaces") and config.family != "bert" and not is_bpe:
+        ignored.append("clean_up_tokenization_spaces")
+    notes += note_ignored(ignored, "tokenizer_config.json")
+
+    template = "" if config.family == "bert" else _chat_template(files, settings) or ""
+    used = named_tokens(settings).keys() & re.findall(r"\w{1,64}", template, re.ASCII)
+    special = _special_tokens(stated) | _special_tokens(settings, sorted(used))
+    _serialize([template, special])  # Rejects invalid Unicode.
+    if len(template.encode()) > TEMPLATE_BYTES_MAX:
+        problems.append("the chat template is larger than 1 MiB")
+    elif len(special) > _SPECIAL_COUNT_MAX:
+        problems.append(f"{len(special)} named special tokens: the limit is {_SPECIAL_COUNT_MAX}")
+    elif template and not problems:
+        notes += template_notes(template, tuple(special.items()), TEXT_BYTES_MAX)
     end = vocabulary.get(special.get("eos_token", "")) if template else None
     return ImportedTokenizer(
-        tokenizer_json=encoded[0],
-        chat_template=encoded[1],
+        tokenizer_json=encoded,
+        chat_template=template.encode() or None,
         special_tokens=special,
         chat_end_tokens=[] if end is None else [end],
+        notes=notes,
     )
 
 
-def _load(text: str) -> tuple[dict[str, int], list[int]]:
+def _read_settings(files: CheckpointFiles) -> JsonObject:
+    """Merges the settings. special_tokens_map.json wins, unless `added_tokens_decoder` is set."""
+    settings = read_object(files, "tokenizer_config.json") or {}
+    tokens = read_object(files, "special_tokens_map.json") or {}
+    base, overrides = (
+        (tokens, settings) if "added_tokens_decoder" in settings else (settings, tokens)
+    )
+    return overrides | base | {key: value for key, value in overrides.items() if value is not None}
+
+
+def _ignored_settings(
+    settings: JsonObject, vocabulary: dict[str, int], added: list[int]
+) -> list[str]:
+    named = named_tokens(settings)
+    ignored = [name for name in unknown_tokenizer_settings(settings) if name not in named]
+    # tokenizer.json overrides these flags in Transformers 5, but not in earlier versions.
+    flags = [key for key in ("add_bos_token", "add_eos_token") if settings.get(key) is not None]
+    wanted = [token_text(settings[key.removeprefix("add_")]) for key in flags if settings[key]]
+    if added != [vocabulary.get(str(token)) for token in wanted]:
+        ignored += flags
+    return ignored
+
+
+def _serialize(value: object) -> bytes:
+    try:
+        return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
+    except (UnicodeEncodeError, RecursionError) as error:
+        raise corrupt(
+            "the tokenizer files contain invalid Unicode or are nested too deeply"
+        ) from error
+
+
+def _load(data: bytes) -> tuple[dict[str, int], list[int]]:
     """Validates a tokenizer. Returns its vocabulary and the tokens that it adds to every input."""
     tokenizers = import_optional("tokenizers")
     try:
-        compiled = tokenizers.Tokenizer.from_str(text).compile()
+        compiled = tokenizers.Tokenizer.from_str(data.decode()).compile()
         return compiled.get_vocab(), list(compiled.encode("").ids)
     except (KeyboardInterrupt, SystemExit):
         raise
@@ -100,10 +166,11 @@ def _load(text: str) -> tuple[dict[str, int], list[int]]:
         raise corrupt(f"the tokenizer is invalid: {quote(str(error))}") from error
 
 
-def _special_tokens(settings: JsonObject) -> dict[str, str]:
+def _special_tokens(settings: JsonObject, names: Sequence[str] = _SPECIAL_NAMES) -> dict[str, str]:
     tokens: dict[str, str] = {}
-    for name in _SPECIAL_NAMES:
-        value = as_object(settings.get(name)).get("content", settings.get(name))
+    values = settings | named_tokens(settings)
+    for name in names:
+        value = token_text(values.get(name))
         if isinstance(value, str) and 0 < len(value) <= _SPECIAL_LENGTH_MAX:
             tokens[name] = value
         elif value:
@@ -121,49 +188,20 @@ def _chat_template(files: CheckpointFiles, settings: JsonObject) -> str | None:
     raise corrupt("chat_template in tokenizer_config.json has no template named `default`")
 
 
-def _apply_settings(spec: JsonObject, settings: JsonObject, *, lowercase: bool) -> None:
-    """Disables padding, truncation and dropout, and applies the overrides of Transformers."""
-    spec["padding"] = spec["truncation"] = None
-    if as_object(spec.get("model")).get("dropout"):
-        spec["model"]["dropout"] = None
-    normalizer = as_object(spec.get("normalizer"))
-    if normalizer.get("type") == "BertNormalizer":
-        for setting, key in (
-            ("do_lower_case", "lowercase"),
-            ("strip_accents", "strip_accents"),
-            ("tokenize_chinese_chars", "handle_chinese_chars"),
-        ):
-            if isinstance(settings.get(setting), bool):
-                normalizer[key] = settings[setting]
-    splitter = as_object(spec.get("pre_tokenizer"))
-    if splitter.get("type") == "ByteLevel" and isinstance(settings.get("add_prefix_space"), bool):
-        splitter["add_prefix_space"] = settings["add_prefix_space"]
-    if lowercase and normalizer.get("lowercase") is not True:
-        steps = [{"type": "Lowercase"}, *as_list(spec.get("normalizer"))]
-        spec["normalizer"] = {"type": "Sequence", "normalizers": steps}
-
-
 def _convert_vocabulary(
-    files: CheckpointFiles,
-    config: ModelConfig,
-    settings: JsonObject,
-    special: dict[str, str],
-    problems: list[str],
+    files: CheckpointFiles, kind: str, settings: JsonObject, problems: list[str]
 ) -> JsonObject | None:
     """Builds the tokenizer of a checkpoint that predates tokenizer.json."""
-    default = "BertTokenizer" if config.family == "bert" else "GPT2Tokenizer"
-    kind = str(settings.get("tokenizer_class") or default).removesuffix("Fast")
     if kind == "BertTokenizer" and (lines := read_text(files, "vocab.txt")) is not None:
         tokens = lines.removesuffix("\n").split("\n")
         vocabulary: JsonObject = {token: index for index, token in enumerate(tokens)}
-        special = _WORDPIECE_DEFAULTS | special
+        special = _DEFAULT_TOKENS[kind] | _special_tokens(settings)
         spec = _wordpiece(vocabulary, special)
     elif (
         kind == "GPT2Tokenizer"
         and (vocabulary := read_object(files, "vocab.json") or {})
         and (merges := read_text(files, "merges.txt")) is not None
     ):
-        special = _BPE_DEFAULTS | special
         spec = _byte_level_bpe(vocabulary, merges)
     else:
         problems.append(
@@ -171,12 +209,7 @@ def _convert_vocabulary(
             "save the tokenizer with a current version of Transformers"
         )
         return None
-    added = _added_tokens(files, settings, vocabulary, special)
-    spec |= {"version": "1.0", "added_tokens": added}
-    if kind == "GPT2Tokenizer" and settings.get("add_bos_token") is True:
-        ids = vocabulary | {token["content"]: token["id"] for token in added}
-        spec["post_processor"] = _prepend(special["bos_token"], ids.get(special["bos_token"]))
-    return spec
+    return spec | {"version": "1.0", "added_tokens": []}
 
 
 def _wordpiece(vocabulary: JsonObject, special: dict[str, str]) -> JsonObject:
@@ -220,40 +253,23 @@ def _byte_level_bpe(vocabulary: JsonObject, merges: str) -> JsonObject:
     }
 
 
-def _prepend(token: str, token_id: object) -> JsonObject:
-    """Returns a post-processor that starts every input with `token`."""
-    single = [
-        {"SpecialToken": {"id": token, "type_id": 0}},
-        {"Sequence": {"id": "A", "type_id": 0}},
-    ]
+def _post_processor(spec: JsonObject, settings: JsonObject) -> JsonObject | None:
+    """Implements `add_bos_token` and `add_eos_token`."""
+    ids = {token["content"]: token["id"] for token in spec["added_tokens"]}
+    special = _special_tokens(settings)
+    start, end = (
+        [special[name]] if settings.get(f"add_{name}") is True and special.get(name) in ids else []
+        for name in ("bos_token", "eos_token")
+    )
+    if not start and not end:
+        return None
+    single = [{"SpecialToken": {"id": token, "type_id": 0}} for token in start + end]
+    single.insert(len(start), {"Sequence": {"id": "A", "type_id": 0}})
     return {
         "type": "TemplateProcessing",
         "single": single,
         "pair": [*single, {"Sequence": {"id": "B", "type_id": 1}}],
-        "special_tokens": {token: {"id": token, "ids": [token_id], "tokens": [token]}},
+        "special_tokens": {
+            token: {"id": token, "ids": [ids[token]], "tokens": [token]} for token in start + end
+        },
     }
-
-
-def _added_tokens(
-    files: CheckpointFiles, settings: JsonObject, vocabulary: JsonObject, special: dict[str, str]
-) -> list[JsonObject]:
-    """Lists the tokens that are matched before the text is split."""
-    ids = vocabulary | (extra := read_object(files, "added_tokens.json") or {})
-    additional = as_list(settings.get("additional_special_tokens"))
-    names = {*special.values(), *(token for token in additional if isinstance(token, str))}
-    entries: dict[Any, JsonObject] = {}
-    for content in sorted((names & ids.keys()) | extra.keys()):
-        if type(ids[content]) is not int:
-            raise corrupt(f"the ID of the token {quote(content)} is not an integer")
-        entries[ids[content]] = {"content": content, "special": content in names}
-    for key, entry in as_object(settings.get("added_tokens_decoder")).items():
-        if not (key.isascii() and key.isdigit() and len(key) < 10):
-            raise corrupt(f"added_tokens_decoder has the invalid token ID {quote(key)}")
-        if not isinstance(as_object(entry).get("content"), str):
-            raise corrupt(f"token {key} in added_tokens_decoder has no content")
-        entries[int(key)] = entry
-    flags = dict.fromkeys(("single_word", "lstrip", "rstrip", "special"), False)
-    return [
-        {**flags, "normalized": not entry.get("special"), **entry, "id": token_id}
-        for token_id, entry in sorted(entries.items())
-    ]
