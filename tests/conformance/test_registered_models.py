@@ -6,7 +6,7 @@ import json
 import pytest
 
 from conformance import also_in_vm, only
-from conformance.deployment import cli, output_of
+from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import NodeMode
 from conformance.steps import chat
@@ -50,7 +50,13 @@ def assert_proved_and_paid(result, tmp_path):
     reply = json.loads(result.run.events("call")[0]["text"])
     proof = tmp_path / "reply.proof"
     proof.write_bytes(base64.b64decode(reply["maxwell_proof"]))
-    output_of("verify", proof, "--model", reply["maxwell_digest"], "--context", "01ab")
+    verify = ("verify", proof, "--context", "01ab", "--model")
+    verified = cli(*verify, reply["maxwell_digest"])
+    assert (verified.code, "prompt was not compared" in verified.err) == (0, True), verified.err
+    assert b"checkpoint: unknown" in verified.out
+    assert b"<|im_start|>assistant" in verified.out
+    misnamed = cli(*verify, "hf:openai-community/gpt2")
+    assert (misnamed.code, "unknown model" in misnamed.err) == (1, True), misnamed.err
     assert result.billed("output_tokens") == reply["usage"]["completion_tokens"]
     assert result.billed("energy_uj") > 0
     explanation = " ".join(result.mode.why(result.run).split())

@@ -58,7 +58,8 @@ def node(kind, directory, configuration=""):
 
 def paid_replies(records):
     output_of("audit", records)
-    replies = map(json.loads, output_of("replies", records, "--json").splitlines())
+    replies = list(map(json.loads, output_of("replies", records, "--json").splitlines()))
+    assert all(reply["reply_with_special_tokens"] is not None for reply in replies)
     return [(reply["reward"], reply["line"], reply["verification"]) for reply in replies]
 
 

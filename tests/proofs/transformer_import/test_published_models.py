@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from support.program import maxwell
-from support.published_models import cached_source
+from support.published_models import SOURCES, cached_source
 
 pytestmark = pytest.mark.native
 
@@ -37,7 +37,7 @@ def prove_and_verify(directory: Path, name: str, *options: str) -> dict:
     digest = registered.out.strip()
     proved = run("prover", "prove", digest, *options, "--context", "01", "--out", "out.proof")
     assert proved.code == 0, proved.err
-    verify = ("verify", "out.proof", "--model", digest, *options, "--json", "--context")
+    verify = ("verify", "out.proof", "--model", SOURCES[name], *options, "--json", "--context")
     assert run("verifier", *verify, "02").code == 1
     verified = run("verifier", *verify, "01")
     assert verified.code == 0, verified.err
@@ -52,6 +52,14 @@ def test_minilm_embedding_is_proved(tmp_path):
     assert statement["embedding"][:6] == pytest.approx(expected, abs=1e-3)
     (weights,) = (tmp_path / "prover").rglob("weights.bin")
     assert hashlib.sha256(weights.read_bytes()).hexdigest() == MINILM_WEIGHTS_SHA256
+
+
+@pytest.mark.extended
+def test_minilm_catalogue_entry_is_reproduced(tmp_path):
+    source, env = cached_source("minilm"), {"MAXWELL_DATA_DIR": str(tmp_path)}
+    done = maxwell("model", "catalog", source, "--recompute", cwd=tmp_path, env=env, timeout_s=280)
+    assert done.code == 0, done.out + done.err
+    assert done.out.endswith(f"  {source}: matches\n")
 
 
 @pytest.mark.slow
