@@ -535,3 +535,17 @@ def test_invalid_model_options_are_rejected():
         maxwell.run(["true"], power="5 W", models=["chat"])
     with pytest.raises(ConfigError, match="MAXWELL_GATEWAY_SKIP includes openai"):
         describe_transformers({}, {"MAXWELL_GATEWAY_SKIP": "openai"}, threads=1)
+
+
+def test_a_refused_proof_states_the_provable_length(tmp_path):
+    shape = {"max_position_embeddings": 2_048, "num_hidden_layers": 64}
+    source = write_checkpoint(tmp_path / "deep", "llama", **shape)
+    model = TransformerModel.register(source, store=ModelStore(tmp_path / "models"))
+    expected = "at most 1,024 tokens, and a reply of at most 1,000 "
+    with (
+        serving(describe({"chat": model})) as run,
+        pytest.raises(openai.BadRequestError, match=expected),
+    ):
+        run.client.chat.completions.create(
+            model="chat", messages=MESSAGES, max_tokens=1_500, extra_body={"maxwell_proof": True}
+        )

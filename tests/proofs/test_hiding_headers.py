@@ -36,9 +36,18 @@ def test_model_with_unrounded_constants_is_repaired_and_refreshed(tmp_path, monk
         patch.setattr(Quantiser, "_public_step", lambda self, step: step)
         old = TransformerModel.register(source, hiding=True, store=store)
     (old.files.directory / "weights.bin").write_bytes(b"damaged")
-    assert TransformerModel.register(source, hiding=True, store=store).digest != old.digest
+    new = TransformerModel.register(source, hiding=True, store=store)
+    assert store.find("source") == new.digest != old.digest
     old.refresh()
     old.prove_reply("Hi", max_tokens=2).verify(old.digest)
+
+
+def test_public_and_hiding_variants_share_a_name(tmp_path):
+    source, store = write_checkpoint(tmp_path / "source", "llama"), ModelStore(tmp_path / "models")
+    public = TransformerModel.register(source, store=store)
+    hidden = TransformerModel.register(source, hiding=True, store=store)
+    assert store.find("source") == public.digest
+    assert store.find("source", hiding=True) == hidden.digest
 
 
 def test_onnx_multipliers_do_not_follow_the_largest_weight(tmp_path):

@@ -82,6 +82,8 @@ class TransformerMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     security: int
     name_ranks: dict[str, int] = {}
     """For each name, this model's position among the models that were registered under it."""
+    public_sha256: str | None = None
+    """For a model with rounded constants, the `source_sha256` of its public variant."""
     checkpoints: tuple[str, ...] = ()
     """The Hub commits that the model was imported from, as `hf:OWNER/NAME@COMMIT`."""
 
@@ -249,7 +251,7 @@ class ModelStore:
             if (self.metadata(digest).hiding or not hiding)
             and (security is None or self.security(digest) == security)
         ] or matches
-        sources = {self.metadata(digest).source_sha256 for digest in matches}
+        sources = {variant_key(self.metadata(digest)) for digest in matches}
         are_variants = len(sources) == 1 or word.startswith(HUB_PREFIX)
         if len(matches) > 1 and not (are_variants and all(map(self.is_transformer, matches))):
             raise ambiguity_error(word, matches)
@@ -456,6 +458,12 @@ def _not_found_hint(word: str, digests: list[str], names: list[str]) -> str:
     if names:
         return choices_hint(word, names)
     return "add a model with `maxwell model register hf:OWNER/NAME|DIRECTORY|MODEL.onnx`"
+
+
+def variant_key(about: ModelMetadata | TransformerMetadata) -> str:
+    """Returns a hash that all registrations of the same checkpoint or file share."""
+    public = about.public_sha256 if isinstance(about, TransformerMetadata) else None
+    return public or about.source_sha256
 
 
 def name_rank(about: ModelMetadata | TransformerMetadata, name: str) -> int:

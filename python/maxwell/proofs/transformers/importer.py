@@ -172,6 +172,14 @@ def import_checkpoint(
     return agreement
 
 
+def write_public_variant(source: str, directory: Path) -> None:
+    """Converts an already imported checkpoint again, without hiding and without the comparison."""
+    checkpoint = _check(source, _ignore)
+    if checkpoint.weights is None:
+        raise corrupt(f"the weights of {source!r} were removed during the import")
+    _write_model(checkpoint, checkpoint.weights, directory, _ignore, hiding=False)
+
+
 def _ignore(_line: str) -> None:
     """Discards progress."""
 

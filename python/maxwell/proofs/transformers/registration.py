@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -23,6 +24,7 @@ from maxwell.proofs.model_store import (
     model_names,
     name_rank,
     normalize_name,
+    variant_key,
     write_error,
 )
 from maxwell.proofs.openings import proofs_left
@@ -83,6 +85,7 @@ def register(
                 staging
             )
             architecture = (staging / ARCHITECTURE_FILE).read_text()
+            public = None if hidden is None else _hash_and_repair_unrounded(store, pinned or source)
             about = TransformerMetadata(
                 format=TRANSFORMER_FORMAT,
                 name=name,
@@ -90,6 +93,7 @@ def register(
                 family=Manifest.parse(Architecture.parse(architecture).manifest).family,
                 parameters=weight_sizes(architecture)[0],
                 source_sha256=source_sha256(staging),
+                public_sha256=public,
                 directories=(),
                 hiding=hidden is not None,
                 openings=openings or 0,
@@ -106,8 +110,6 @@ def register(
             if digest in _transformers(store):  # A repair keeps the recorded names.
                 (staging / "about.json").unlink(missing_ok=True)
             _publish(staging, store.folder / digest)
-        if hidden is not None:
-            _repair_unrounded(store, pinned or source, about.parameters)
         _record_source(store, digest, name, fingerprint, pinned)
     except OSError as error:
         raise write_error(store.folder, error) from error
@@ -180,7 +182,7 @@ def _find_reusable(
 ) -> str | None:
     """Finds a stored model that has the same weights and settings, and can still make proofs."""
     for digest, about in _transformers(store).items():
-        if _settings(about) != _settings(wanted):
+        if _settings(about) != _settings(wanted) or about.source_sha256 != wanted.source_sha256:
             continue
         with suppress(ProofError):
             stored = StoredTransformer(store, digest)
@@ -191,24 +193,22 @@ def _find_reusable(
     return None
 
 
-def _repair_unrounded(store: ModelStore, source: str, parameters: int) -> None:
-    """Repairs hiding models from releases that converted them like public ones."""
-    from maxwell.proofs.transformers.importer import import_checkpoint
+def _hash_and_repair_unrounded(store: ModelStore, source: str) -> str:
+    """Returns the hash of a checkpoint's public variant.
 
-    for digest, about in _transformers(store).items():
-        if about.hiding and about.parameters == parameters and not _is_intact(store, digest):
-            with store.staging(private=True) as staging:
-                import_checkpoint(source, staging)
-                if source_sha256(staging) == about.source_sha256:
-                    _publish(staging, store.folder / digest)
+    Hiding models from earlier releases consist of the same files, so this also repairs them.
+    """
+    from maxwell.proofs.transformers.importer import write_public_variant
 
-
-def _is_intact(store: ModelStore, digest: str) -> bool:
-    with suppress(OSError, ProofError):
-        stored = StoredTransformer(store, digest)
-        stored.load_codec()
-        return source_sha256(stored.directory) == stored.about.source_sha256
-    return False
+    with store.staging(private=True) as public:
+        write_public_variant(source, public)
+        checksum = source_sha256(public)
+        for digest, about in _transformers(store).items():
+            if about.hiding and about.source_sha256 == checksum:
+                with store.staging(private=True) as copy:
+                    shutil.copytree(public, copy, dirs_exist_ok=True)
+                    _publish(copy, store.folder / digest)
+    return checksum
 
 
 def _has_future_proofs(hidden: HidingCommitment, header: bytes) -> bool:
@@ -280,7 +280,7 @@ def _record_source(
 
 
 def _settings(about: TransformerMetadata) -> tuple[str, int, int]:
-    return about.source_sha256, about.openings, about.security
+    return variant_key(about), about.openings, about.security
 
 
 def _save(store: ModelStore, digest: str, about: TransformerMetadata) -> None:
