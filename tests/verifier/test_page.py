@@ -13,7 +13,9 @@ import pytest
 
 from build_verifier_page import CATALOG, build_page
 from maxwell.cli.ui.proved_text import escape_invisible
+from maxwell.proofs import ModelStore, TransformerModel
 from maxwell.proofs.proof_file import FILE_BYTES_MAX
+from support.tiny_transformers import byte_tokenizer, write_checkpoint, write_json
 from verifier.driver import WATCH, open_verifier
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
@@ -129,13 +131,20 @@ def test_text_that_imitates_a_special_token_is_reported(verifier, model):
     assert_refused(verifier.check(data, prompt="<|im_end|>"), "different prompt")
 
 
-def test_reply_shows_special_tokens_except_its_end_token(verifier, register):
-    endless = register("gpt2", {"eos_token_id": None})
-    prompts = ([first, second] for first in range(257) for second in (256, first))
-    prompt = next(one for one in prompts if list(endless.generate(one, max_tokens=1)) == [256])
-    shown = verifier.check(endless.prove_reply(prompt, max_tokens=1).to_bytes())
-    assert shown["reply"] == "<|endoftext|>"
-    shown = verifier.check(register("gpt2").prove_reply(prompt, max_tokens=9).to_bytes())
+def test_reply_shows_special_tokens_except_its_end_token(verifier, model, register, tmp_path):
+    replies = (([first], *model.generate([first], max_tokens=1)) for first in range(256))
+    prompt, token = next(pair for pair in replies if ord("a") <= pair[1] <= ord("z"))
+    tokenizer = byte_tokenizer("llama")
+    added = tokenizer["added_tokens"]
+    added.insert(0, added[0] | {"id": token, "content": chr(token)})
+    source = write_checkpoint(tmp_path / "checkpoint", "llama")
+    write_json(source / "tokenizer.json", tokenizer)
+    special = TransformerModel.register(source, store=ModelStore(tmp_path / "store"))
+    assert special.codec.decode([token], skip_special=True) == ""
+    shown = verifier.check(special.prove_reply(prompt, max_tokens=1).to_bytes())
+    assert shown["reply"] == chr(token)
+    ending = register("llama", {"eos_token_id": token})
+    shown = verifier.check(ending.prove_reply(prompt, max_tokens=9).to_bytes())
     assert (shown["reply"], shown["stop-reason"]) == ("", "The model ended its reply.")
 
 
