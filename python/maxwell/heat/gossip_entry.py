@@ -9,7 +9,7 @@ The version 1 layout is fixed (little-endian)::
 On the wire an entry is body (54) + signature (64) + age (2) = 120 bytes. Units are 0.01 °C for
 temperatures, watts for power, 0.001 for `ln p`, 0.1 mK/W for R̂ and 10 ms for age. The age is
 not signed: each relay adds the time for which it held the entry, so no remote clock is trusted. A
-node's entries are ordered by (boot, seq) only.
+node's entries are ordered by (boot, seq) only. Nodes that run real jobs use 10 mW in place of 1 W.
 """
 
 from __future__ import annotations

@@ -36,6 +36,7 @@ UPDATES_MAX: Final = 4
 RETRANSMISSIONS: Final = 8
 """Transmissions per membership update: SWIM's 4·log10(n + 1) for a full view of 64."""
 UPDATE: Final = Struct("<QIB")
+"""node u64 · incarnation u32 · status u8."""
 ALIVE, SUSPECT, DEAD = 0, 1, 2
 _WITNESS: Final = (0, ALIVE)
 """Incarnation and status that mark an update as naming the previous update's witness."""

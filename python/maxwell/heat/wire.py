@@ -25,6 +25,7 @@ class Kind(IntEnum):
     """The packet type."""
 
     HEAT = 1
+    """Up to eight entries; see `gossip_entry`."""
     DISTRESS = 2
     OFFER = 3
     RESERVE = 4
@@ -74,9 +75,9 @@ class Header(NamedTuple):
 
 
 DEAL: Final = Struct("<QQHhI")
-"""OFFER, RESERVE, GRANT, REFUSE: other party u64, process u64, watts u16, ln p i16, deal u32."""
+"""OFFER to REFUSE, HANDOVER, TAKEN: other party u64, process u64, watts u16, ln p i16, deal u32."""
 PROBE: Final = Struct("<QI")
-"""PING, PING_REQUEST, ACK: node u64, incarnation u32."""
+"""PING, PING_REQUEST, ACK: node u64, incarnation u32. Up to four `membership.UPDATE`s follow."""
 SHARE: Final = Struct("<dd")
 WITNESS: Final = Struct("<QH")
 """WITNESS: accused node u64, power discrepancy in watts u16."""

@@ -1,8 +1,8 @@
 """Discovers RAPL zones under `/sys/class/powercap/intel-rapl:*`, on Intel and AMD.
 
 Skips core and uncore zones, because the CPU package zone already includes their energy. Also skips
-the duplicate zones under `intel-rapl-mmio`, and `psys` if it could include a discrete GPU.
-`maxwell.energy.sources.rapl` resolves the remaining overlap.
+`psys` if it could include a discrete GPU. A zone under `intel-rapl-mmio` only replaces a missing or
+unreadable one. `maxwell.energy.sources.rapl` resolves the remaining overlap.
 """
 
 from __future__ import annotations
