@@ -123,7 +123,7 @@ def _top_token_share(engine: TransformerEngine, reference: FloatModel, tokens: l
         chunk = tokens[start : start + _LOGIT_CHUNK_ROWS]
         logits = np.frombuffer(session.logits(chunk, len(chunk)), "<i8")
         chosen += logits.reshape(len(chunk), -1).argmax(axis=1).tolist()
-    return float(np.mean(reference.top_tokens(tokens) == chosen))
+    return int(np.equal(reference.top_tokens(tokens), chosen).sum()) / len(tokens)
 
 
 def _cosine(

@@ -96,10 +96,10 @@ class FloatModel:
     def _rotate(self, x: Floats) -> Floats:
         if not self._config.rope_frequencies:
             return x
-        angles = np.outer(np.arange(x.shape[-2]), np.array(self._config.rope_frequencies) / 2**48)
+        angles = np.outer(range(x.shape[-2]), np.array(self._config.rope_frequencies) / 2**48)
         cos, sin = np.cos(angles).astype(np.float32), np.sin(angles).astype(np.float32)
         a, b = np.split(x, 2, axis=-1)
-        return np.concatenate([a * cos - b * sin, b * cos + a * sin], axis=-1)
+        return np.concatenate([a * cos - b * sin, b * cos + a * sin], axis=-1, dtype=np.float32)
 
     def _dense(self, x: Floats, layer: Affine) -> Floats:
         weight, bias = self._read(layer)
