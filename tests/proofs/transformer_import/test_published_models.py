@@ -58,8 +58,8 @@ def test_minilm_embedding_is_proved(tmp_path):
 def test_minilm_catalogue_entry_is_reproduced(tmp_path):
     source, env = cached_source("minilm"), {"MAXWELL_DATA_DIR": str(tmp_path)}
     done = maxwell("model", "catalog", source, "--recompute", cwd=tmp_path, env=env, timeout_s=280)
-    assert done.code == 0, done.out + done.err
-    assert done.out.endswith(f"  {source}: matches\n")
+    assert done.code == 0, done.out.decode() + done.err
+    assert done.out.decode().endswith(f"  {source}: matches\n")
 
 
 @pytest.mark.slow
