@@ -12,7 +12,7 @@ pub const RANGE_BITS: usize = 8;
 /// ⌈log2 n⌉, n ≥ 1.
 #[must_use]
 pub fn log2_ceil(n: usize) -> usize {
-    n.next_power_of_two().trailing_zeros() as usize
+    (n as u64).next_power_of_two().trailing_zeros() as usize
 }
 
 /// Bits of each axis of a tensor with its batch, from the lowest (last axis) to the highest (batch).

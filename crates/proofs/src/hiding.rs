@@ -222,7 +222,7 @@ impl HidingParams {
             [] => (queries(security, 1, 8), LOG_LENGTH_MAX),
         };
         let degree = security.degree();
-        let mut best: Option<(usize, Self)> = None;
+        let mut best: Option<(u64, Self)> = None;
         for log_columns in widths {
             for log_pad_columns in 5..=log_columns.min(log_pad_columns_max) {
                 let tested = (1 << log_pad_columns) + (1 << log_columns) + queries;
@@ -237,9 +237,10 @@ impl HidingParams {
                     + test_rows(degree)
                     + (degree * pads.len()).div_ceil(1 << log_pad_columns);
                 let deeper = if external.is_empty() { 0 } else { longest - log_length };
-                let bytes = security.element_bytes() * (columns.message + tested)
-                    + queries * (8 * columns.total_rows() + 32 * (log_length + deeper) as usize);
-                let work = columns.total_rows() << log_length >> 2;
+                let rows = columns.total_rows() as u64;
+                let bytes = (security.element_bytes() * (columns.message + tested)) as u64
+                    + queries as u64 * (8 * rows + 32 * u64::from(log_length + deeper));
+                let work = rows << log_length >> 2;
                 let plan = || Self {
                     security,
                     columns,

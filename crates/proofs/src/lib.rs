@@ -3,12 +3,13 @@
 //! See docs/design/proofs.md for the statement, assumptions and soundness error, and
 //! docs/reference/proof-model.md for the integer semantics. The verifier does not depend on any
 //! prover code.
+//!
+//! The transformer verifier also runs in WebAssembly, where `usize` has 32 bits. Indices into
+//! committed vectors fit, but costs and counts that have not been checked against a limit need
+//! `u64`. Overflow checks do not detect bits that a cast or a left shift discards.
 
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::cast_possible_truncation,
-    reason = "u32 and u64 to usize on a 64-bit target; other narrowing casts are checked by hand"
-)]
+#![allow(clippy::cast_possible_truncation, reason = "narrowing casts are of bounded values")]
 
 mod circuit;
 pub mod commitment_layout;

@@ -141,7 +141,9 @@ impl MatrixLayout {
 
     fn smallest(security: Security, blocks: &[Block], widths: RangeInclusive<usize>) -> Self {
         let with = |log_columns| Self::with_columns(security, blocks, log_columns);
-        let cost = |m: &Self| security.element_bytes() * m.columns() + 8 * m.queries * m.rows;
+        let cost = |m: &Self| {
+            (security.element_bytes() * m.columns()) as u64 + 8 * m.queries as u64 * m.rows as u64
+        };
         widths.clone().map(with).min_by_key(cost).unwrap_or_else(|| with(*widths.end()))
     }
 

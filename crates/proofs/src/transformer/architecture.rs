@@ -166,8 +166,8 @@ impl Architecture {
             within("up_shift", layer.up_shift, 0..=if self.gated { 32 } else { 0 })?;
             within("down_shift", layer.down_shift, 0..=32)?;
         }
-        let count = self.tensors().iter().map(super::TensorSpec::len).sum();
-        within("the number of weights", count, 1..=1_usize << 31)
+        let count = self.tensors().iter().map(|tensor| tensor.len() as u64).sum();
+        within("the number of weights", count, 1..=1_u64 << 31)
     }
 
     pub(super) fn is_decoder(&self) -> bool {

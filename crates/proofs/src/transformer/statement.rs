@@ -80,20 +80,22 @@ impl Architecture {
         let mlp = self.hidden * if self.gated { 5 } else { 3 };
         let advice = 40 + 9 * self.heads;
         let row = 13 * self.width + 6 * queries + 4 * keys + rope + mlp + advice;
+        let product = |factors: &[usize]| factors.iter().map(|x| *x as u64).product::<u64>();
         let scores = |tile: usize| {
             let (size, tiles) = self.key_tiles(positions, tile);
-            5 * self.heads * size * tiles * (positions - tile * TILE).min(TILE)
+            product(&[5, self.heads, size, tiles, (positions - tile * TILE).min(TILE)])
         };
-        let layer = positions * row + (0..positions.div_ceil(TILE)).map(scores).sum::<usize>();
-        let cells = self.layers.len() * layer
-            + 7 * self.width * positions
-            + 2 * self.vocabulary * reply_tokens;
-        if cells > CELLS_MAX {
+        let layer =
+            product(&[positions, row]) + (0..positions.div_ceil(TILE)).map(scores).sum::<u64>();
+        let cells = layers as u64 * layer
+            + product(&[7, self.width, positions])
+            + product(&[2, self.vocabulary, reply_tokens]);
+        if cells > CELLS_MAX as u64 {
             return invalid(format!(
                 "a proof for {positions} tokens needs {cells} cells, but the limit is {CELLS_MAX}"
             ));
         }
-        Ok(cells)
+        Ok(cells as usize)
     }
 }
 
