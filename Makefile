@@ -35,7 +35,7 @@ unexport PYTHONDONTWRITEBYTECODE
 HOST_PYTHON := $(shell for p in $(PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
 	"$$p" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
 
-RUST_SOURCES := $(shell find crates -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
+RUST_SOURCES := $(shell find $(filter-out crates/verifier,$(wildcard crates/*)) -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock rust-toolchain.toml .cargo/config.toml)
 
 .PHONY: help
@@ -147,6 +147,23 @@ lua: $(LUA) ## Builds Lua for the benchmarks, which skip it if the download fail
 $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting_allocator.c | $(VENV_STAMP)
 	@echo "Compiling Lua: about a minute"
 	@$(PY) tools/prepare_lua.py || echo "make: continuing without the Lua benchmarks"
+
+# Only these targets need a Rust toolchain for WebAssembly, which tools/wasm-cargo installs.
+VERIFIER_MODULE := build/verifier-module/maxwell_verifier.wasm
+VERIFIER_TARGET_DIR ?= $(CURDIR)/build/verifier-module/target
+WASM_CARGO := CARGO_TARGET_DIR='$(VERIFIER_TARGET_DIR)' tools/wasm-cargo
+$(VERIFIER_MODULE): $(shell find crates/proofs crates/verifier -name '*.rs' -o -name '*.toml' -o -name Cargo.lock 2>/dev/null)
+	@echo "Compiling the verifier to WebAssembly: about two minutes"
+	@$(WASM_CARGO) build --release --locked $(QUIET)
+	@install -D -m 644 '$(VERIFIER_TARGET_DIR)/wasm32-unknown-unknown/release/$(@F)' $@
+
+.PHONY: verifier lint-verifier
+verifier: $(VERIFIER_MODULE) $(VENV_STAMP) ## Builds build/verifier/index.html, which verifies transformer proofs offline.
+	@PYTHONPATH=python $(PY) tools/build_verifier_page.py $(VERIFIER_MODULE) build/verifier/index.html
+
+lint-verifier: $(VERIFIER_MODULE) ## Checks the formatting and lints of crates/verifier.
+	$(WASM_CARGO) fmt --check
+	$(WASM_CARGO) clippy --release --locked --quiet -- -D warnings
 
 # --- run -----------------------------------------------------------------------------------
 
