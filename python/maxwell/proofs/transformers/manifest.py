@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import math
+import sys
 from typing import Annotated, Final, Literal, Self
 
 import msgspec
 
 from maxwell.errors import ProofError
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 
 ARCHITECTURE_FILE: Final = "architecture.json"
 WEIGHTS_FILE: Final = "weights.bin"
@@ -35,6 +37,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Settings that the digest covers but the arithmetic ignores.
 
     It contains no name or path, so the same checkpoint has the same digest wherever it is read.
+    `crates/verifier/src/manifest.rs` must accept the same manifests.
     """
 
     family: Family
@@ -48,7 +51,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Real units per integer logit or output, as a hexadecimal float; see `scale`."""
     normalize: bool
     """Whether embeddings are scaled to unit length."""
-    max_input_tokens: Annotated[int, msgspec.Meta(ge=1)]
+    max_input_tokens: Annotated[int, msgspec.Meta(ge=1, le=CONTEXT_LENGTH_MAX)]
     """The longest input, including special tokens. It never exceeds the context length."""
 
     def __post_init__(self) -> None:
@@ -56,7 +59,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             scale = self.scale
         except (ValueError, OverflowError):
             scale = math.nan
-        if not 0 < scale < math.inf:
+        if not sys.float_info.min <= scale < math.inf:
             raise ValueError("`output_scale` must be a positive hexadecimal float")
 
     @property
@@ -75,7 +78,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             manifest = msgspec.json.decode(text, type=cls)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise _invalid("manifest", error) from error
-        if manifest.encode() != text:
+        if manifest.encode() != text or manifest.scale.hex() != manifest.output_scale:
             raise _invalid("manifest", "it is not in canonical form")
         return manifest
 
