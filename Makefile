@@ -267,6 +267,13 @@ test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setu
 	@.ci/system-packages ip
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
+.PHONY: test-verifier-setup test-verifier
+test-verifier-setup: verifier
+	@.ci/system-packages chromium
+
+test-verifier: $(DEV_STAMP) $(NATIVE_STAMP) test-verifier-setup ## Tests the verifier page in headless Chromium.
+	$(PY) -m pytest -m slow tests/verifier --ignore tests/verifier/test_published_model.py
+
 .PHONY: test-install
 test-install: $(DEV_STAMP) build dist test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 3 --dist loadgroup \
@@ -313,6 +320,7 @@ test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the 
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
 	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
+test-slow: test-verifier-setup
 test-slow: $(DEV_STAMP) build dist guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
@@ -339,6 +347,7 @@ $(CURDIR)/$(TORCH):
 
 BENCH ?=
 .PHONY: bench
+bench: $(if $(filter verifier_page,$(BENCH)),test-verifier-setup)
 bench: $(if $(filter schedulers,$(BENCH)),test-scheduler-setup)
 bench: $(if $(filter transformer_accuracy,$(BENCH)),$(MAXWELL_BENCH_TORCH_PYTHON))
 bench: $(DEV_STAMP) build guests fleet lua test-vm-setup ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
