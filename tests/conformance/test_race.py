@@ -114,7 +114,7 @@ def test_judge_is_rejected_for_carried_trials(race):
 
 @pytest.mark.parametrize(
     "mode_name",
-    ["command", *(pytest.param(name, marks=pytest.mark.extended) for name in RACE_MODES[1:])],
+    ["command", *(pytest.param(name, marks=pytest.mark.slow) for name in RACE_MODES[1:])],
 )
 def test_sampled_race_is_extended(race):
     options = ("--budget=300J", "--resume", "--sampler=tpe", "--vary=x=loguniform(1e-5,1e-1)")

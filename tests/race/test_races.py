@@ -241,7 +241,7 @@ def test_example_starves_the_looping_agent(state, tmp_path):
     assert looping["energy_uj"] < productive["energy_uj"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow  # CI runs this example in `make run`.
 def test_example_sweep_finds_the_best_configuration(state, tmp_path):
     result = run_example("sweep.sh", state, tmp_path)
     assert result["ending"] == "target"
