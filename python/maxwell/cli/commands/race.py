@@ -315,6 +315,9 @@ def _print_result(result: RaceResult, run_dir: RunDirectory, settings: Settings)
             f"maxwell: saved in {run_dir.path}; `maxwell why NAME --run {run_dir.path}` explains a "
             "trial's pauses, and `maxwell logs` prints its output"
         )
+        if result.ending == "interrupted":
+            out = shlex.quote(str(run_dir.path))
+            print_note(f"maxwell: to continue, repeat the command with `--resume --out {out}`")
 
 
 def _exit_code(result: RaceResult, run_dir: RunDirectory) -> int:
