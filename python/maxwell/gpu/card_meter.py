@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from maxwell.gpu.idle_baseline import IdleBaseline
 from maxwell.gpu.readings import Gap, Reading, Sample
+from maxwell.units import NS_PER_S
 
-_SECOND_NS: Final = 1_000_000_000
-_FROZEN_NS: Final = _SECOND_NS // 2
-_COOLING_NS: Final = 60 * _SECOND_NS
-_CHECK_MIN_NS: Final = 3 * _SECOND_NS
-_CHECK_MAX_NS: Final = 60 * _SECOND_NS
+_FROZEN_NS: Final = NS_PER_S // 2
+_COOLING_NS: Final = 60 * NS_PER_S
+_CHECK_MIN_NS: Final = 3 * NS_PER_S
+_CHECK_MAX_NS: Final = 60 * NS_PER_S
 _TOLERANCE_PERCENT: Final = 15
 # A counter that advances by more than 1 MJ plus 5 kW has jumped, for example back from zero.
 _JUMP_UJ: Final = 10**12
@@ -126,12 +126,12 @@ class CardMeter:
         # One poll can miss a counter update and the next can see two. Carrying the shortfall
         # forward cancels that, and the cap keeps a quiet hour from paying for later work.
         excess_uj = used_uj - _energy_uj(idle_mw, elapsed_ns) - self._deficit_uj
-        self._deficit_uj = min(max(-excess_uj, 0), _energy_uj(idle_mw, _SECOND_NS))
+        self._deficit_uj = min(max(-excess_uj, 0), _energy_uj(idle_mw, NS_PER_S))
         return max(excess_uj, 0)
 
     def _counter_slope_mw(self) -> int | None:
         for earlier in reversed(self._history):
-            if (span_ns := self.reading.at_ns - earlier.at_ns) >= _SECOND_NS:
+            if (span_ns := self.reading.at_ns - earlier.at_ns) >= NS_PER_S:
                 return (self.reading.total_uj - earlier.total_uj) * 1_000_000 // span_ns
         return None
 
@@ -144,7 +144,7 @@ class CardMeter:
         difference_uj = abs(last.total_uj - first.total_uj - integrated_uj)
         # Power can lag the counter by up to a second, which matters after a load step.
         peak_mw = max(last.power_mw or 0, self._counter_slope_mw() or 0)
-        if difference_uj <= _energy_uj(peak_mw, _SECOND_NS):
+        if difference_uj <= _energy_uj(peak_mw, NS_PER_S):
             return 0
         percent = difference_uj * 100 // integrated_uj
         return percent if percent > _TOLERANCE_PERCENT else 0
