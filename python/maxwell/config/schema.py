@@ -35,7 +35,7 @@ GPU_FLOAT_UJ: Final = 2_000_000_000
 GPU_BUDGET_UJ_DEFAULT: Final = 1_000_000_000_000
 """The default budget for each of a job's cards: 1 MJ, about 40 minutes at 400 W."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
-"""10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
+"""10 kJ, roughly an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
 TEMPERATURE_LOG2_DEFAULT: Final = 2
 """Default auction temperature: T = 2^-2 = 1/4."""

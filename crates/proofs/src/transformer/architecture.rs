@@ -1,4 +1,4 @@
-//! A transformer's public description, and the limits that keep its arithmetic below 2^62.
+//! A transformer's public description, and the limits that keep its arithmetic below the modulus.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
