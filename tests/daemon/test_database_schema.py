@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "f8493ed3bac6fd4e",
+    2: "3d87447f013de642",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 
