@@ -20,7 +20,7 @@ def test_page_verifies_a_smollm2_reply(verifier, tmp_path):
     shown = verifier.check(proof.to_bytes(), model=source, prompt=proof.prompt)
     assert shown["state"] == "verified"
     assert shown["model"] == source
-    assert r"Yes or N\u{34f}o.<|im_end|>" in shown["prompt"]
+    assert r"Yes or N\u034fo.<|im_end|>" in shown["prompt"]
     assert shown["reply"] == proof.reply
     changed = replace(proof, reply_tokens=(proof.reply_tokens[0] + 1, *proof.reply_tokens[1:]))
     assert verifier.check(changed.to_bytes())["state"] == "rejected"
