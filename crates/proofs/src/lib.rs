@@ -9,6 +9,7 @@
 //! `u64`. Overflow checks do not detect bits that a cast or a left shift discards.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(target_family = "wasm", allow(unused, reason = "the prover is not compiled"))]
 #![allow(clippy::cast_possible_truncation, reason = "narrowing casts are of bounded values")]
 
 mod circuit;
@@ -30,6 +31,7 @@ pub mod mle;
 pub mod model;
 pub mod ntt;
 pub mod params;
+#[cfg(not(target_family = "wasm"))]
 pub mod prover;
 mod random;
 mod simd;
@@ -39,6 +41,7 @@ pub mod verifier;
 
 pub use error::{ProofError, Result};
 pub use header::{Header, Profile, Statement};
+#[cfg(not(target_family = "wasm"))]
 pub use prover::{HiddenProof, Prepared, Proof, commit_input};
 pub use random::{Seed, fresh_seed};
 

@@ -5,9 +5,12 @@
 
 mod architecture;
 mod constraints;
+#[cfg(not(target_family = "wasm"))]
 mod engine;
 mod header;
+#[cfg(not(target_family = "wasm"))]
 mod matmul;
+#[cfg(not(target_family = "wasm"))]
 mod prover;
 mod statement;
 mod tables;
@@ -15,11 +18,14 @@ mod tables;
 mod tests;
 mod weights;
 mod wire;
+#[cfg(not(target_family = "wasm"))]
 mod witness;
 
 pub use architecture::Architecture;
+#[cfg(not(target_family = "wasm"))]
 pub use engine::{Engine, Session};
 pub use header::{Header, MAGIC};
+#[cfg(not(target_family = "wasm"))]
 pub use prover::Prover;
 pub use statement::Statement;
 pub use weights::TensorSpec;

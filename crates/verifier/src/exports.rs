@@ -68,8 +68,8 @@ fn publish(report: &Value) -> *const u8 {
     BUFFER.with_borrow(Vec::as_ptr)
 }
 
-/// Gives the tokenizer's hash tables a fixed seed. Verification uses no randomness. Never export
-/// the prover from this module, because its secrets would come from here.
+/// Gives the tokenizer's hash tables a fixed seed. Verification uses no randomness, and the prover
+/// is not compiled for WebAssembly.
 ///
 /// # Safety
 /// `buffer` must be valid for writing `length` bytes.
