@@ -73,3 +73,15 @@ def test_commands_show_invisible_characters_and_special_tokens(maxwell, here, mo
     assert (compared.code, "not compared" in compared.err) == (0, False)
     fields = json.loads(maxwell(*verify, "--json").out)
     assert (fields["reply"], fields["reply_with_special_tokens"]) == ("", "<|tool|>")
+
+
+@pytest.mark.native
+def test_tokens_without_text_are_shown_by_id(maxwell, here, monkeypatch):
+    monkeypatch.setenv("MAXWELL_DATA_DIR", str(here / "data"))
+    model = TransformerModel.register(write_checkpoint(here / "tiny", "llama", vocab_size=5000))
+    proof = model.prove_reply([*b"N", 300, 301, *"ö".encode()], max_tokens=1)
+    proof.save("reply.proof")
+    shown = maxwell("verify", "reply.proof", "--model", "tiny").out
+    assert "  | N<token 300><token 301>ö\n" in shown
+    assert f"  | <token {proof.reply_tokens[0]}>\n" in shown
+    assert (proof.prompt, proof.reply) == ("Nö", "")

@@ -156,7 +156,7 @@ def test_text_matches_the_native_tokenizer(run, tmp_path, variant):
         proof = model.prove_reply(prompt, max_tokens=2)
         expected = {
             "error": None,
-            "prompt": proof.prompt,
+            "prompt": model.codec.decode_all(proof.prompt_tokens),
             "reply": proof.reply_with_special_tokens,
             "canonical": model.codec.is_canonical(proof.prompt_tokens),
             "unknown_tokens": model.codec.count_unknown(proof.prompt_tokens),

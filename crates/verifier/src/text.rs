@@ -32,8 +32,8 @@ impl Text {
         };
         let unknown = unknown_token(&tokenizer);
         Ok(Self {
-            prompt: tokenizer.decode(prompt, false)?,
-            reply: tokenizer.decode(reply, false)?,
+            prompt: decode_all(&tokenizer, prompt)?,
+            reply: decode_all(&tokenizer, reply)?,
             prompt_matches: expected.map(matches).transpose()?,
             canonical: is_canonical(&tokenizer, prompt)?,
             unknown_tokens: prompt.iter().filter(|token| Some(**token) == unknown).count(),
@@ -65,6 +65,16 @@ fn load(json: &[u8]) -> Result<Tokenizer> {
 /// Tokenizes text, and adds tokens such as `<s>` or `[CLS]` if `framed`.
 fn encode(tokenizer: &Tokenizer, text: &str, framed: bool) -> Result<Vec<u32>> {
     Ok(tokenizer.encode(text, framed)?.get_ids().to_vec())
+}
+
+/// Mirrors `TextCodec.decode_all`.
+fn decode_all(tokenizer: &Tokenizer, tokens: &[u32]) -> Result<String> {
+    let has_text = |token: &u32| tokenizer.id_to_token(*token).is_some();
+    let decode = |run: &[u32]| match run {
+        [token] if !has_text(token) => Ok(format!("<token {token}>")),
+        _ => tokenizer.decode(run, false),
+    };
+    tokens.chunk_by(|a, b| has_text(a) && has_text(b)).map(decode).collect()
 }
 
 /// Mirrors `TextCodec.is_canonical`.

@@ -72,8 +72,9 @@ def embedding_text(proof: TransformerProof) -> str:
 
 def statement_text(proof: TransformerProof, *, has_text: bool) -> str:
     """Formats the proved statement. Without `has_text`, it shows token IDs."""
-    prompt = proof.prompt if has_text else str(list(proof.prompt_tokens))
-    lines = _block(f"prompt ({count_tokens(len(proof.prompt_tokens))})", prompt)
+    tokens = proof.prompt_tokens
+    prompt = proof.codec.decode_all(tokens) if has_text else str(list(tokens))
+    lines = _block(f"prompt ({count_tokens(len(tokens))})", prompt)
     if proof.stop_reason is None:
         lines += _block(f"embedding ({len(proof.output):,} dimensions)", embedding_text(proof))
     else:

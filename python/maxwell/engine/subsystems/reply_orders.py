@@ -273,7 +273,7 @@ class ReplyOrders:
             line=prompt.line,
             prompt=prompt.text or prompt.messages[-1]["content"],
             reply=stored.codec.decode(text_tokens),
-            reply_with_special_tokens=stored.codec.decode(text_tokens, skip_special=False),
+            reply_with_special_tokens=stored.codec.decode_all(text_tokens),
             reply_tokens=pending.reply,
             stop_reason="end_token" if has_ended else "max_tokens",
         )

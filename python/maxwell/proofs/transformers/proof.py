@@ -136,16 +136,15 @@ class TransformerProof:
     @property
     def reply(self) -> str:
         """The text of the reply, without special tokens or its end token. Requires `codec`."""
-        return self._decode_reply(skip_special=True)
+        return self.codec.decode(self._reply_body())
 
     @property
     def reply_with_special_tokens(self) -> str:
         """The text of every token of the reply except its end token. Requires `codec`."""
-        return self._decode_reply(skip_special=False)
+        return self.codec.decode_all(self._reply_body())
 
-    def _decode_reply(self, *, skip_special: bool) -> str:
-        tokens = self.reply_tokens[:-1] if self.stop_reason == "end_token" else self.reply_tokens
-        return self.codec.decode(tokens, skip_special=skip_special)
+    def _reply_body(self) -> tuple[int, ...]:
+        return self.reply_tokens[:-1] if self.stop_reason == "end_token" else self.reply_tokens
 
     @property
     def embedding(self) -> NDArray[np.float32]:

@@ -163,6 +163,17 @@ class TextCodec:
         """Returns the text of tokens. Incomplete UTF-8 sequences become U+FFFD."""
         return self._tokenizer.decode(list(tokens), skip_special_tokens=skip_special)
 
+    def decode_all(self, tokens: Sequence[int]) -> str:
+        """Like `decode`, but keeps special tokens, and shows one without text as `<token ID>`."""
+        # A model can have more embeddings than its tokenizer has tokens.
+        runs = groupby(tokens, lambda token: self._tokenizer.id_to_token(token) is not None)
+        return "".join(
+            self.decode(list(run), skip_special=False)
+            if has_text
+            else "".join(f"<token {token}>" for token in run)
+            for has_text, run in runs
+        )
+
     def incremental_decoder(self) -> IncrementalDecoder:
         """Returns a decoder for streaming one reply."""
         return IncrementalDecoder(self._tokenizer)
