@@ -119,3 +119,11 @@ def test_other_attention_mask_is_rejected(tmp_path, family):
 def test_prompt_does_not_depend_on_the_day(tmp_path, template, text):
     codec = import_codec(llama_with(tmp_path, "tokenizer_config", chat_template=template))
     assert codec.decode(codec.encode_chat(CHAT)) == text
+
+
+def test_positional_indent_gives_the_prompt_of_earlier_releases(tmp_path):
+    source = llama_with(tmp_path, "tokenizer_config", chat_template="{{ ['é'] | tojson(2) }}")
+    codec = import_codec(source)
+    assert codec.decode(codec.encode_chat(CHAT)) == '[\n  "é"\n]'
+    [note] = describe_checkpoint(source).notes
+    assert "tojson(N)" in note

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from functools import lru_cache
@@ -77,9 +78,12 @@ def template_notes(
         reason = quote(error.message.partition(": ")[2])
     if reason:
         return (f"the chat template cannot render a user message: {reason}; --raw prompts work",)
+    notes: list[str] = []
     if "strftime_now" in template:
-        return (f"the chat template uses its own fallback date or {DATE}, never today's date",)
-    return ()
+        notes.append(f"the chat template uses its own fallback date or {DATE}, never today's date")
+    if re.search(r"tojson\s*\(\s*\d", template):
+        notes.append("the chat template's tojson(N) indents; in Transformers, N is ensure_ascii")
+    return tuple(notes)
 
 
 def _next_batch(

@@ -27,13 +27,17 @@ def _raise_exception(message: object) -> None:
 
 def _to_json(
     value: object,
-    ensure_ascii: bool = False,
+    ensure_ascii: int = False,
     indent: int | str | None = None,
     separators: tuple[str, str] | None = None,
     sort_keys: bool = False,
 ) -> str:
+    escapes = bool(ensure_ascii)
+    # `tojson(2)` indents, as in Jinja. The prompts of stored proofs depend on this.
+    if type(ensure_ascii) is int and indent is None:
+        escapes, indent = False, ensure_ascii
     return json.dumps(
-        value, ensure_ascii=ensure_ascii, indent=indent, separators=separators, sort_keys=sort_keys
+        value, ensure_ascii=escapes, indent=indent, separators=separators, sort_keys=sort_keys
     )
 
 
