@@ -105,7 +105,8 @@ def test_only_the_catalogue_names_a_model(verifier, proofs, tmp_path):
         shown = verifier.check(known, model=name)
         assert shown["verdict"] == "Verified: Acme/Tiny"
         assert shown["model"] == f"hf:Acme/Tiny@{COMMIT}"
-    assert_refused(verifier.check(unknown, model="hf:Acme/Tiny"), "model")
+    assert_refused(verifier.check(unknown, model="hf:Acme/Tiny"), "expected hf:Acme/Tiny@")
+    assert_refused(verifier.check(known, model="0" * 64), "claims to be for hf:Acme/Tiny@")
     for name in ("hf:Acme/Other", "hf:Acme/Tiny@1234567", entry["digest"][:16]):
         assert_refused(verifier.check(known, model=name), "not in the catalogue", "failed")
     shown = verifier.check(unknown)

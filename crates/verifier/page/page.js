@@ -13,6 +13,7 @@ const STOP_REASONS = {
 };
 
 const modelName = (model) => `hf:${model.repository}@${model.commit}`;
+const findModel = (digest) => resources.models.find((model) => model.digest === digest);
 const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 
 // --- Expected values ---
@@ -135,10 +136,21 @@ function show(state, verdict, reason = "", rows = []) {
 const showRejection = (reason) => show("rejected", "Rejected", reason);
 const showFailure = (reason) => show("failed", "Could not check the proof", reason);
 
+// Rewrites a digest mismatch with the names from the catalogue.
+function nameModels(error) {
+  const digests = error.match(/^the proof is for model (\w{64}), expected (\w{64})$/)?.slice(1);
+  if (!digests) return error;
+  const [actual, expected] = digests.map((digest) => {
+    const model = findModel(digest);
+    return model ? modelName(model) : `model ${digest}`;
+  });
+  return `the proof claims to be for ${actual}, expected ${expected}`;
+}
+
 function showResult(result, expected) {
   const { failure, report, text } = result;
   if (failure) return showFailure(failure);
-  if (!report.valid) return showRejection(report.error);
+  if (!report.valid) return showRejection(nameModels(report.error));
   if (expected.prompt !== null && !text.prompt_matches) {
     if (text.error) return showFailure(`the prompt cannot be compared: ${text.error}`);
     const problem = text.prompt !== expected.prompt && text.prompt.includes(expected.prompt)
@@ -146,7 +158,7 @@ function showResult(result, expected) {
       : "the proof is for a different prompt";
     return showRejection(`${problem}. Clear the expected prompt to see the proved one`);
   }
-  const model = resources.models.find(({ digest }) => digest === report.digest);
+  const model = findModel(report.digest);
   const rows = statementRows(result, model, expected);
   const claim = `produces this ${report.embedding ? "embedding" : "reply"} for this prompt`;
   if (model) {
