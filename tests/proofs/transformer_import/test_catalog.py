@@ -67,12 +67,22 @@ def test_name_needs_no_weights_or_network(hub, publish, maxwell):
     shutil.rmtree(ModelStore().folder)
     damaged = ModelStore().folder / ("f" * 64)
     damaged.mkdir(parents=True)
-    for name in (SOURCE, PINNED, "hf:Owner/Name"):
+    for name in (SOURCE, PINNED, "hf:Owner/Name", f"{SOURCE}@{COMMIT[:7]}"):
         assert f"checkpoint: {PINNED}\n" in maxwell("verify", "p", "--model", name).out
         TransformerProof.load("p").verify(name)
     for name in (f"{SOURCE}@{'b' * 40}", f"{SOURCE}@main", f"{SOURCE}@", "hf:owner/nam", "hf:"):
         assert "MX1707" in maxwell("verify", "p", "--model", name).err
     assert not hub.requests
+
+
+@pytest.mark.usefixtures("publish")
+@pytest.mark.parametrize(
+    "name", ["Owner/Name", "hf:name", f"{SOURCE}@main", f"{SOURCE}@{COMMIT[:6]}"]
+)
+def test_similar_name_suggests_the_catalogue_entry(maxwell, name):
+    error = maxwell("verify", "p", "--model", name).err
+    assert "MX1707" in error
+    assert PINNED in error
 
 
 @pytest.mark.usefixtures("publish")

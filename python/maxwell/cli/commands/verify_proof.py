@@ -13,7 +13,7 @@ from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject
 from maxwell.cli.ui.console import print_maxwell_error, print_note
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
-from maxwell.proofs.transformers.catalog import check_hub_digest, hub_digests
+from maxwell.proofs.transformers.catalog import check_hub_digest, hub_digests, load_catalog
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 
 if TYPE_CHECKING:
@@ -118,7 +118,12 @@ def _find_digests(model: str) -> list[str]:
         return hub_digests(model)
     from maxwell.proofs.model_store import ModelStore
 
-    return ModelStore().find_all(model)
+    try:
+        return ModelStore().find_all(model)
+    except ProofError as error:
+        if error.code == "MX1707":
+            error.hint = load_catalog().suggest(model) or error.hint
+        raise
 
 
 def _verify(

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from maxwell.errors import ProofError
-from maxwell.proofs.transformers.hub_files import pinned_source, selects
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX, pinned_source, selects
 
 CATALOG_FILE: Final = Path(__file__).with_name("catalog.json")
 
@@ -37,6 +37,14 @@ class Catalog(msgspec.Struct, frozen=True):
         """Returns the entries for `hf:OWNER/NAME[@COMMIT]`."""
         return [entry for entry in self.models if selects(name, entry.source)]
 
+    def suggest(self, name: str) -> str | None:
+        """Returns a hint if a name differs from an entry only in its prefix, owner or revision."""
+        model = name.lower().removeprefix(HUB_PREFIX).partition("@")[0].rpartition("/")[2]
+        for entry in self.models:
+            if entry.repository.lower().endswith(f"/{model}"):
+                return f"did you mean {entry.source}? Otherwise, see `maxwell model register`"
+        return None
+
     def source_of(self, digest: str) -> str | None:
         """Returns the checkpoint that has a digest, or None if the digest is unknown."""
         return next((entry.source for entry in self.models if entry.digest == digest), None)
@@ -63,7 +71,8 @@ def hub_digests(name: str) -> list[str]:
         raise ProofError(
             f"model {name!r} not found in the catalogue or the local store",
             code="MX1707",
-            hint=f"see `maxwell model catalog`, or run `maxwell model register {name}`",
+            hint=load_catalog().suggest(name)
+            or f"see `maxwell model catalog`, or run `maxwell model register {name}`",
         )
     return digests
 

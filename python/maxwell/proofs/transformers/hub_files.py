@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 HUB_PREFIX: Final = "hf:"
 _NAME: Final = r"\w(?:[\w.-]{0,94}\w)?"
+_COMMIT_DIGITS_MIN: Final = 7
 _SOURCE: Final = re.compile(
     rf"hf:((?:{_NAME}/)?{_NAME})(?:@((?:{_NAME}/){{0,4}}{_NAME}))?", re.ASCII
 )
@@ -33,8 +34,12 @@ def pinned_source(repository: str, commit: str) -> str:
 
 
 def selects(name: str, pinned: str) -> bool:
-    """Returns whether a name is a pinned source, with or without its commit. Ignores case."""
-    return name.isascii() and name.lower() in (pinned.lower(), pinned.lower().partition("@")[0])
+    """Returns whether a name is a pinned source, whose commit it may shorten or omit."""
+    if not name.isascii():
+        return False
+    name, pinned = name.lower(), pinned.lower()
+    has_commit = len(name.partition("@")[2]) >= _COMMIT_DIGITS_MIN
+    return pinned.startswith(name) if has_commit else name == pinned.partition("@")[0]
 
 
 class HubFiles:
