@@ -302,3 +302,12 @@ def test_lossy_tokenizer_is_reported(maxwell: Maxwell, here: Path) -> None:
     for result in (proved, maxwell(*verify)):
         assert "1 unknown token" in result.err
     assert json.loads(maxwell(*verify, "--json").out)["unknown_tokens"] == 1
+
+
+@pytest.mark.usefixtures("empty_store")
+def test_encoder_prompt_mismatch_names_the_added_tokens(maxwell, here):
+    model = TransformerModel.register(write_checkpoint(here / "encoder", "bert"))
+    proof = model.prove_embedding("hi")
+    proof.save("p")
+    rejected = maxwell("verify", "p", "--model", model.digest, "--prompt", "ho")
+    assert (rejected.code, "[CLS]" in rejected.err, "--system" in rejected.err) == (1, True, False)

@@ -94,9 +94,13 @@ def _check_prompt(
         )
     tokens = flags.encode(expected, proof.codec, is_encoder=proof.is_embedding)
     if tuple(tokens) != proof.prompt_tokens:
+        advice = (
+            "pass the text without the tokens that the tokenizer adds, such as [CLS]"
+            if proof.is_embedding
+            else "pass the same --system or --raw as the prover"
+        )
         raise ProofError(
             "the proof is for a different prompt",
             code="MX1706",
-            hint="pass the same --system or --raw as the prover, or omit --prompt to see the "
-            "proved prompt",
+            hint=f"{advice}, or omit --prompt to see the proved prompt",
         )
