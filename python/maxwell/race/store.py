@@ -109,9 +109,11 @@ class SavedRace:
         else:
             files = enumerate(output_file(trial.name, stream) for stream in STREAMS)
             values = self.read_values((n, file.read_bytes()) for n, file in files if file.exists())
-        if not trial.attempts:  # In earlier releases, only the reason identifies a pruned trial.
+        if not trial.attempts:  # Earlier releases did not record which trials were pruned.
             is_killed = trial.state == "stopped" and trial.cause in (None, "kill_requested")
-            trial = replace(trial, attempts=1, pruned=is_killed and trial.reason.startswith("it "))
+            trial = replace(
+                trial, attempts=1, pruned=is_killed and self.result.ending == "finished"
+            )
         self.add(Started(trial))
         self.add(Reported(trial.name, trial.energy_uj, trial.energy_uj, values))
         self.add(Ended(trial))
