@@ -161,7 +161,7 @@ $(VERIFIER_MODULE): $(shell find crates/proofs crates/verifier -name '*.rs' -o -
 verifier: $(VERIFIER_MODULE) $(VENV_STAMP) ## Builds build/verifier/index.html, which verifies transformer proofs offline.
 	@PYTHONPATH=python $(PY) tools/build_verifier_page.py $(VERIFIER_MODULE) build/verifier/index.html
 
-lint-verifier: $(VERIFIER_MODULE) ## Checks the formatting and lints of crates/verifier.
+lint-verifier: ## Checks the formatting and lints of crates/verifier.
 	$(WASM_CARGO) fmt --check
 	$(WASM_CARGO) clippy --release --locked --quiet -- -D warnings
 
