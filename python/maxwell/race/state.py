@@ -93,10 +93,11 @@ class RaceState:
         """Saves the remaining results and checks the winner, once all trials have stopped."""
         self.settle()
         values = {name: history.values for name, history in self._histories.items()}
-        winner = self.result().winner if self._config.rank_by == "best" else None
+        result = self.result()
+        winner = result.winner if self._config.rank_by == "best" else None
         if winner and (text := outlier_warning(winner, values, self._config.sign)):
             self.warn("outlier", text)
-        if text := failure_summary(self.result().trials, {t.name: t for t in self.trials}):
+        if text := failure_summary(result.trials, {t.name: t for t in self.trials}):
             self.warn("failures", text)
 
     def end(self, ending: Ending) -> None:
