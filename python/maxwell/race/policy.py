@@ -258,7 +258,7 @@ class Policy:
         reports = max(WARM_UP_REPORTS, progress.reports + 1 + progress.position // TURN_DIVISOR)
         return Turn(number, purpose, reports, until_uj, restarts)
 
-    # What a trial is owed.
+    # Minimum effort before a trial can be stopped.
 
     def _is_silent(self, progress: Progress) -> bool:
         """Returns whether a trial's next value is long overdue."""

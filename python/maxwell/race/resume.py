@@ -26,7 +26,7 @@ _LIMIT_SHARE: Final = 0.9
 
 @dataclasses.dataclass(frozen=True)
 class History:
-    """What earlier runs contribute to a race."""
+    """The trials and improvements of a race's earlier runs."""
 
     trials: Mapping[str, SavedTrial]
     kept: frozenset[str] = frozenset()

@@ -32,7 +32,7 @@ SAMPLE_SIZE: Final = 64
 
 
 class Standings:
-    """What the values of all trials say so far. Scores are logarithmic, and higher is better.
+    """Statistics of all trials' values so far. Scores are logarithmic, and higher is better.
 
     Attributes:
         best: the lowest value that any trial has reported.

@@ -131,7 +131,7 @@ class Trial:
 
     @property
     def awaits_gpus(self) -> bool:
-        """Whether the trial is queued for cards, which a paused trial of any race may hold."""
+        """Whether the trial is queued for cards that other jobs hold."""
         return self.job is not None and self.job.status.awaits_gpus
 
     @property

@@ -31,7 +31,7 @@ TIMEOUT_S: Final = 120
 BATCH_MAX: Final = 4_096
 """Conversations per child process: about as many as a typical template renders in 0.25 s."""
 DATE: Final = "2024-07-26"
-"""What `strftime_now` formats, so that a verifier gets the same prompt on any day. Llama 3's
+"""The date for `strftime_now`, so that a verifier gets the same prompt on any day. Llama 3's
 templates fall back to the same date."""
 
 _WORKER: Final = Path(__file__).with_name("chat_template_worker.py")
