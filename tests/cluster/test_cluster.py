@@ -196,6 +196,8 @@ def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: 
     assert b.process("same").kill("enough").node == "a"
     assert c.process("same").wait().reason == "enough"
     assert pinned.info().outcome == "killed"
+    assert [client.process("same").wait().node for client in (a, c)] == ["a", "a"]
+    assert a.submit(["sleep", "0.5"], cwd=tmp_path).wait().node == "a"
     for name in (other.name, third.name):
         a.process(name).kill()
 

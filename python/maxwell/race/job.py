@@ -95,7 +95,7 @@ class Job:
             status.outcome or status.used_uj >= self.status.used_uj
         ):
             used_uj = max(status.used_uj, self.status.used_uj)
-            node = status.node or self.status.node  # `wait` omits it for a local job.
+            node = status.node or self.status.node  # Older nodes omit it from `wait`.
             self.status = replace(status, used_uj=used_uj, node=node)
 
     async def sleep(self, timeout_s: float, wake: asyncio.Future[None]) -> None:

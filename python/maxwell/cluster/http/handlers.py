@@ -166,7 +166,10 @@ class LocalHandlers(Handlers):
     async def _process_response(self, operation: messages.Operation) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         self._remember_bid(operation, found)
-        return json_response(replace(found, node=self.name))
+        return json_response(self._for_client(found))
+
+    def _for_client(self, process: api.Process) -> api.Process:
+        return replace(process, node=self.name)
 
     def _remember_bid(self, operation: object, process: api.Process) -> None:
         """Stores a VM's new bid in its job's row, so that the bid survives a move."""
@@ -232,10 +235,8 @@ class ClusterHandlers(LocalHandlers):
     async def _serve_name(self, request: Request) -> Response:
         return json_response(self._member.pinned.is_used(request.path_params["name"]))
 
-    async def _process_response(self, operation: messages.Operation) -> Response:
-        found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
-        self._remember_bid(operation, found)
-        return json_response(self._with_job_details(found, self.name))
+    def _for_client(self, process: api.Process) -> api.Process:
+        return self._with_job_details(process, self.name)
 
     async def process(self, request: Request) -> Response:
         """Returns the status of a process on any node."""

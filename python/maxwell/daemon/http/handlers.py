@@ -143,9 +143,9 @@ class Handlers:
         """Responds with a process's final status once it has exited."""
         watch = await self._engine.watch(_name(request))
         if watch.has_ended and watch.process.restart != "on-failure":
-            return json_response(watch.process)
+            return json_response(self._for_client(watch.process))
         return ClosingStreamingResponse(
-            _final_status(self._engine, watch), JSON_TYPE, lambda: self._engine.unwatch(watch)
+            self._final_status(watch), JSON_TYPE, lambda: self._engine.unwatch(watch)
         )
 
     async def why(self, request: Request) -> Response:
@@ -367,18 +367,21 @@ class Handlers:
 
     async def _process_response(self, operation: messages.Operation) -> Response:
         """Sends an engine request and responds with the resulting process status."""
-        return json_response(
-            (await self._engine.request(operation, messages.ProcessList)).processes[0]
-        )
+        found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
+        return json_response(self._for_client(found))
 
+    async def _final_status(self, watch: ProcessWatch) -> AsyncIterator[bytes]:
+        while True:
+            while not watch.has_ended:
+                await watch.wait_for_update()
+            may_restart = watch.process.restart == "on-failure"
+            if not (may_restart and await self._engine.follow_restart(watch)):
+                break
+        yield encode(self._for_client(watch.process))
 
-async def _final_status(engine: EngineClient, watch: ProcessWatch) -> AsyncIterator[bytes]:
-    while True:
-        while not watch.has_ended:
-            await watch.wait_for_update()
-        if watch.process.restart != "on-failure" or not await engine.follow_restart(watch):
-            break
-    yield encode(watch.process)
+    def _for_client(self, process: api.Process) -> api.Process:
+        """Returns the engine's status as clients see it. A cluster node adds its name."""
+        return process
 
 
 def _name(request: Request) -> str:
