@@ -55,12 +55,13 @@ def contents(directory):
     return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file()}
 
 
-def test_trials_keep_their_numbers_when_values_change(race, tmp_path):
+def test_trials_keep_their_numbers_when_values_change(race, tmp_path, caplog):
     race(COUNTED, vary={"n": [2, 3]})
     result = race(COUNTED, vary={"n": [1, 2]})
     assert starts(tmp_path) == ["1", "2", "3"]
     assert [trial.name[-1] + trial.command[-1] for trial in result.trials] == ["33", "11", "22"]
     assert race(COUNTED, vary={"n": [0, 1]}, target=1).ending == "target"
+    assert "already reached its target" in caplog.text
     assert starts(tmp_path) == ["1", "2", "3"]
 
 

@@ -189,7 +189,7 @@ class Race:
 
             def publish(result: RaceResult) -> None:
                 if store is not None:
-                    store.save_if_due(msgspec.structs.replace(result, footprint=footprint))
+                    store.save_if_due(result)
                 if on_update is not None:
                     on_update(result)
 
@@ -197,7 +197,7 @@ class Race:
                 config,
                 node,
                 account,
-                prefix=footprint.prefix,
+                footprint=footprint,
                 slots=_count_slots(config, sizes),
                 outputs=outputs,
                 on_update=publish,
@@ -219,8 +219,8 @@ class Race:
                     controller.warn("account", problem)
                 if store is not None and outputs is not None:
                     outputs.close()
-                    _export(controller, store, footprint)
-        return msgspec.structs.replace(controller.result(), footprint=footprint)
+                    _export(controller, store)
+        return controller.result()
 
     async def _earlier_race(
         self, run_dir: RunDirectory, on_notice: Callable[[str], None]
@@ -253,6 +253,9 @@ def _announce_resume(
     on_notice: Callable[[str], None],
 ) -> None:
     """Says what is left to do, and ends the race if nothing can be done."""
+    if controller.result().ending == "target":
+        on_notice("the race has already reached its target; change --target to continue")
+        return
     kept, total = len(history.kept), len(config.trials)
     on_notice(
         f"resuming after {joules(history.used_uj)}; trials: {kept:,} kept, "
@@ -271,9 +274,9 @@ def _replace_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> Non
     run_dir.clear(has_events=False)
 
 
-def _export(controller: RaceController, store: RaceStore, footprint: Footprint) -> None:
+def _export(controller: RaceController, store: RaceStore) -> None:
     try:
-        store.export(msgspec.structs.replace(controller.result(), footprint=footprint))
+        store.export(controller.result())
     except OSError as error:
         controller.warn("save", f"failed to write to {store.directory.path}: {error.strerror}")
 

@@ -14,7 +14,7 @@ from maxwell.race import stopping
 from maxwell.race.diagnostics import pause_reason
 from maxwell.race.policy import Policy
 from maxwell.race.shutdown import SHUTDOWN_UJ_PER_SLOT, RaceShutdown
-from maxwell.race.state import RaceState, rank
+from maxwell.race.state import RaceState
 from maxwell.race.trial import POLL_INTERVAL_S, Trial, TrialContext
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.client.aio import AsyncNode
     from maxwell.race.config import RaceConfig
+    from maxwell.race.footprint import Footprint
     from maxwell.race.funding import RaceAccount
     from maxwell.race.policy import Stop, Turn
     from maxwell.race.result import Ending, RaceResult
@@ -50,7 +51,7 @@ class RaceController:
         config: the validated race.
         node: the node that runs the trials.
         account: the open account that pays.
-        prefix: the start of each trial's name.
+        footprint: the race's account and job names.
         slots: the maximum number of trials that run at once.
         outputs: stores the trials' output.
         on_update: receives the state of the race twice a second.
@@ -64,7 +65,7 @@ class RaceController:
         node: AsyncNode,
         account: RaceAccount,
         *,
-        prefix: str,
+        footprint: Footprint,
         slots: int,
         outputs: OutputFiles | None,
         on_update: Callable[[RaceResult], None],
@@ -83,7 +84,9 @@ class RaceController:
         self._funds_uj = min(max(low_uj, share_uj), high_uj, config.budget_uj // 4)
         self._step_uj = min(STEP_UJ_MAX, config.budget_uj // STEPS_MIN)
         context = TrialContext(config, node, account.name, self._funds_uj, outputs)
-        self._trials = [Trial(f"{prefix}-{spec.number}", spec, context) for spec in config.trials]
+        self._trials = [
+            Trial(f"{footprint.prefix}-{spec.number}", spec, context) for spec in config.trials
+        ]
         is_judged = any(spec.judge is not None for spec in config.trials)
         self._policy = Policy(
             [trial.progress for trial in self._trials],
@@ -95,7 +98,7 @@ class RaceController:
             may_restart=not is_judged,
             is_judged=is_judged,
         )
-        self._state = RaceState(config, self._trials, self._policy, history, store)
+        self._state = RaceState(config, footprint, self._trials, self._policy, history, store)
         self._turns: dict[int, asyncio.Task[None]] = {}
         self._short_surveys = 0
         self._is_out_of_funds = False
@@ -286,7 +289,7 @@ class RaceController:
     def _worst_stalled(self) -> Trial | None:
         leader = self._state.leader
         stalled = [t for t in self._paused() if t is not leader and self._is_stalled(t)]
-        return max(stalled, key=rank, default=None)
+        return max(stalled, key=self._state.rank, default=None)
 
     async def _give_up(self) -> None:
         leader, warm_up_uj = self._state.leader, self._config.warm_up_uj
@@ -342,7 +345,7 @@ class RaceController:
         worst = self._worst_stalled()
         if worst is None:
             self._is_out_of_funds = True
-            worst = max([*self._paused(), *blocked], key=rank)
+            worst = max([*self._paused(), *blocked], key=self._state.rank)
         await self._stop(worst, "the race's remaining budget could not pay for it", is_pruned=False)
 
     async def _is_exhausted(self) -> bool:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from maxwell.race.config import RaceConfig
+    from maxwell.race.footprint import Footprint
     from maxwell.race.policy import Policy
     from maxwell.race.store import RaceStore
     from maxwell.race.trial import Trial
@@ -34,6 +35,7 @@ class RaceState:
     def __init__(
         self,
         config: RaceConfig,
+        footprint: Footprint,
         trials: Sequence[Trial],
         policy: Policy,
         history: History | None = None,
@@ -41,6 +43,7 @@ class RaceState:
     ) -> None:
         history = history or History({})
         self._config = config
+        self._footprint = footprint
         self._policy = policy
         self.trials: Final = trials
         self.started: Final[list[Trial]] = []
@@ -113,7 +116,7 @@ class RaceState:
         config = self._config
         for history in self._active.values():
             history.refresh()
-        order = sorted(self.trials, key=self._rank)
+        order = sorted(self.trials, key=self.rank)
         ranking = tuple(self._histories[trial.name].result for trial in order)
         return RaceResult(
             direction="minimize" if config.sign > 0 else "maximize",
@@ -125,11 +128,12 @@ class RaceState:
             rent_uj=sum(trial.rent_uj or 0 for trial in ranking),
             cost_microusd=sum(trial.cost_microusd for trial in ranking),
             ending=self.ending,
-            winner=order[0].name if math.isfinite(self._rank(order[0])[0]) else None,
+            winner=order[0].name if math.isfinite(self.rank(order[0])[0]) else None,
             trials=ranking,
             improvements=tuple(self.improvements),
             warnings=tuple(self._warnings.values()),
             failure_summary=self._warnings.get("failures"),
+            footprint=self._footprint,
         )
 
     @property
@@ -138,7 +142,7 @@ class RaceState:
 
     @property
     def leader(self) -> Trial:
-        return min(self.started, key=self._rank, default=self.trials[0])
+        return min(self.started, key=self.rank, default=self.trials[0])
 
     def record(self, trial: Trial, scores: Sequence[float] = ()) -> None:
         """Passes a trial's new effort and values to the policy, and checks the target."""
@@ -157,8 +161,8 @@ class RaceState:
             return values
         return list(map(self._smoothers.setdefault(trial.name, ValueSummary()).smooth, values))
 
-    def _rank(self, trial: Trial) -> tuple[float, bool, bool, int]:
-        """Like `rank`, but by the chosen value and over all runs."""
+    def rank(self, trial: Trial) -> tuple[float, bool, bool, int]:
+        """Orders trials by the chosen value, then finished ones first, then cheaper ones."""
         history = self._histories[trial.name]
         score, state = history.values.score(self._config.rank_by), history.result.state
         return score, state != "finished", state == "queued", trial.progress.record_uj
@@ -183,9 +187,3 @@ class RaceState:
         for trial in self.started:
             for text in trial.job.status.warnings if trial.job else ():
                 self.warn(text, f"{trial.name}: {text}")
-
-
-def rank(trial: Trial) -> tuple[float, bool, bool, int]:
-    """Orders trials by value. Among equals, finished trials come first, then cheaper ones."""
-    is_queued = not trial.progress.is_started
-    return trial.score, not trial.has_succeeded, is_queued, trial.progress.record_uj
