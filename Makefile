@@ -367,7 +367,7 @@ lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figu
 	@$(DOCGEN)
 
 .PHONY: lab-race
-lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, ten minutes.
+lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, 12 minutes.
 	$(BIN)/maxwell lab race --steps 54 --live 20 --out docs/experiments/race
 	@$(DOCGEN)
 
