@@ -75,7 +75,6 @@ def test_fleet_how_to_examples_parse(tmp_path: Path) -> None:
     first, rivals, power, *_ = blocks("guides/fleets.md", "toml")
     sponsor, *_ = blocks("guides/rewards.md", "toml")
     (tmp_path / "data").mkdir()
-    # The rivals example is parsed separately: the page's budget does not cover its funds.
     for text in (
         first,
         first + 'rewards = ["primes"]\n' + sponsor,

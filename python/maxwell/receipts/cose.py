@@ -3,6 +3,8 @@
 The protected header is {1: -8, 4: kid}: the EdDSA algorithm (RFC 9053, section 2.2) and the first 8
 bytes of the public key's SHA-256. The unprotected header is empty, the payload is attached, and
 there is no external data. All formats and primitives are standard.
+
+`pycose` is not used, because it would add two dependencies to build one four-element array.
 """
 
 from __future__ import annotations
