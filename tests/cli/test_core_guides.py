@@ -1,4 +1,4 @@
-"""Runs the `sh` blocks of the node, cluster and VM guides, which need several terminals or a wait.
+"""Runs the `sh` blocks of the core pages, which need several terminals, a server or a wait.
 
 Commands that need root, a package registry or a keyboard are not run.
 """
@@ -14,11 +14,29 @@ from pathlib import Path
 
 import pytest
 
+from cli.conftest import REPOSITORY
 from cli.shell import DOCS, blocks, user_environment
+from maxwell import RaceResult
 from maxwell.api.state_dir import read_connection_info
+from support.model_server import MODEL, model_server
 from support.program import HANG_S, await_true, children_of, kill
+from support.provider.request import Behavior
+from support.provider.server import serving
 
 pytestmark = pytest.mark.native
+
+AGENT = """
+import json, os, urllib.request
+
+for _ in range({calls}):
+    message = dict(role="user", content="0.01")
+    body = json.dumps(dict(model={model!r}, messages=[message], max_tokens=10_000)).encode()
+    key = os.environ.get("OPENAI_API_KEY", "")
+    headers = {{"Authorization": "Bearer " + key, "Content-Type": "application/json"}}
+    url = os.environ["OPENAI_BASE_URL"] + "/chat/completions"
+    urllib.request.urlopen(urllib.request.Request(url, body, headers)).read()
+print("done")
+"""
 
 
 class Reader:
@@ -26,11 +44,12 @@ class Reader:
 
     def __init__(self, directory, stack):
         self.directory, self.stack = directory, stack
-        self.environment = user_environment(Path(sys.executable).parent, directory)
+        inherited = user_environment(Path(sys.executable).parent, directory)
+        self.environment = {name: inherited[name] for name in ("PATH", "HOME", "MAXWELL_NODE")}
         self.commands = []
 
     def read(self, page, replacements):
-        lines = "".join(blocks(page, "sh")).splitlines()
+        lines = "".join(blocks(page, "sh")).replace("\\\n", "").splitlines()
         text = "\n".join(lines + re.findall(r"`(maxwell [^`]+)`", (DOCS / page).read_text()))
         for old, new in replacements.items():
             text = text.replace(old, new)
@@ -63,6 +82,12 @@ class Reader:
 
     def type(self, prefix):
         return self.run(self.find(prefix))
+
+    def start_node(self, command="maxwell up --budget 1MJ"):
+        state = self.directory / "node"
+        self.environment["MAXWELL_NODE"] = str(state)
+        node = self.start(f"{command} --state {state} --port 0")
+        await_true("a node", lambda: read_connection_info(state), while_runs=node)
 
     def repeat(self, prefix, *words):
         """Repeats a command until one line of its output has all the words."""
@@ -133,12 +158,11 @@ def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
 
 @pytest.mark.slow
 def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environment):
-    project, state = reader.directory / "project", reader.directory / "node"
+    project = reader.directory / "project"
     reader.read("guides/vms.md", {"8000": str(free_port())})
     reader.environment |= {
         "MAXWELL_VM_DIR": str(vm_environment),
         "MAXWELL_VM_MONITOR": "emulation",
-        "MAXWELL_NODE": str(state),
         "no_proxy": "127.0.0.1",
     }
     (project / "agent.py").write_text("open('answer', 'w').write('42')")
@@ -148,8 +172,7 @@ def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environ
     (reader.directory / "data").write_text("input")
     (project / "analyse.py").write_text("open('results', 'w').write(open('data').read().upper())")
     (project / "index.html").write_text("served")
-    node = reader.start(f"maxwell up --state {state} --port 0 --budget 1MJ")
-    await_true("a node", lambda: read_connection_info(state), while_runs=node)
+    reader.start_node()
     reader.type("maxwell submit --name box")
     reader.type("maxwell cp ~/data")
     reader.type("maxwell exec box")
@@ -166,15 +189,81 @@ def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environ
 
 @pytest.mark.extended
 def test_node_guide_funds_a_paused_job(reader):
-    project, state = reader.directory / "project", reader.directory / "node"
+    project = reader.directory / "project"
     reader.read("guides/node.md", {"--funds 500J": "--funds 101J"})
-    reader.environment["MAXWELL_NODE"] = str(state)
     (project / "train.py").write_text("import os\nwhile not os.path.exists('done'): pass")
-    node = reader.start(f"maxwell up --state {state} --port 0 --budget 1MJ")
-    await_true("a node", lambda: read_connection_info(state), while_runs=node)
+    reader.start_node()
     reader.type("maxwell submit --name train")
     await_true("a pause", lambda: "paused" in reader.run("maxwell ps"))
     assert "reserve" in reader.type("maxwell why train")
     reader.type("maxwell fund train")
     (project / "done").touch()
     reader.run("maxwell wait train")
+
+
+@pytest.mark.extended
+def test_node_guide_sets_a_daily_limit(reader):
+    reader.read("guides/node.md", {})
+    reader.start_node()
+    reader.type("maxwell account new lab")
+    reader.type("maxwell account limit lab")
+    assert "8.00" in reader.type("maxwell account ls")
+
+
+@pytest.mark.extended
+def test_node_guide_offers_resources(reader):
+    project = reader.directory / "project"
+    reader.read("guides/node.md", {})
+    (project / "examples").symlink_to(REPOSITORY / "examples")
+    (project / "agent.wasm").symlink_to(REPOSITORY / "python/maxwell/samples/hello.wasm")
+    reader.start_node(reader.find("maxwell up examples/"))
+    for prefix in ("maxwell submit --request", "maxwell submit --reward"):
+        reader.run(f"maxwell wait {reader.type(prefix)}")
+    assert reader.run("maxwell logs agent") == "hello, world\n"
+
+
+@pytest.mark.extended
+def test_agent_guide_raises_the_limit_of_a_paused_job(reader):
+    reader.read("guides/agents.md", {})
+    (reader.directory / "project/agent.py").write_text(AGENT.format(calls=30, model="gpt-4o"))
+    with serving(Behavior(output_tokens=10_000)) as provider:  # A call costs 0.10 USD.
+        reader.environment |= provider.environ("openai")
+        reader.start_node("maxwell up --budget 10MJ")
+        reader.type("maxwell submit --name agent")
+        await_true("a pause", lambda: "paused" in reader.run("maxwell ps"))
+        assert len(provider.invoice.lines) < 20
+        assert "--spend-max" in reader.type("maxwell why agent")
+        reader.type("maxwell fund agent")
+        reader.run("maxwell wait agent")
+        assert len(provider.invoice.lines) == 30
+
+
+@pytest.mark.extended
+def test_agent_guide_loads_keys_and_meters_a_local_server(reader):
+    project = reader.directory / "project"
+    with serving() as provider, model_server() as server:
+        reader.read("guides/agents.md", {"8080": str(server.port)})
+        variables = provider.environ("openai").items()
+        (project / ".env").write_text("".join(f"{name}={value}\n" for name, value in variables))
+        (project / "agent.py").write_text(AGENT.format(calls=1, model="gpt-4o"))
+        assert reader.type("maxwell run --env-file") == "done\n"
+        (project / "agent.py").write_text(AGENT.format(calls=1, model=MODEL))
+        reader.environment["OPENAI_BASE_URL"] = reader.find("export OPENAI_BASE").partition("=")[2]
+        assert MODEL in reader.run(f"{reader.find('maxwell run --energy-max 5kJ')} 2>&1")
+        assert len(provider.invoice.lines) == 1
+
+
+@pytest.mark.slow
+def test_race_guide_scores_agents_with_pytest(reader):
+    reader.read("guides/races.md", {})
+    del reader.environment["MAXWELL_NODE"]
+    for name, count in (("a", 1), ("b", 3), ("c", 2)):
+        directory = reader.directory / "project/work" / name
+        directory.mkdir(parents=True)
+        tests = "".join(f"def test_{number}(): pass\n" for number in range(count))
+        (directory / "agent.py").write_text(f"open('test_it.py', 'w').write({tests!r})")
+    with serving() as provider:
+        reader.environment |= provider.environ("openai")
+        reader.type("maxwell race --budget 200kJ")
+    best = RaceResult.load(reader.directory / "project/runs/race-1/race.json").best
+    assert (best.parameters, best.value) == ({"agent": "b"}, 3)
