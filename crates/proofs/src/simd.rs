@@ -3,6 +3,8 @@
 //! The kernels are auto-vectorisable safe Rust. `pulp` also compiles them for AVX2 and AVX-512 and
 //! dispatches at run time, so one build runs everywhere. Results must match [`crate::field`], which
 //! is checked by the tests and by the `scalar` feature, which disables SIMD.
+//!
+//! A function that a kernel calls must be inlined, or it is not vectorised.
 
 #![allow(
     clippy::cast_possible_truncation,
