@@ -671,8 +671,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX2100": (
         "The VM stopped or broke the agent protocol before its command exited, for example after a "
-        "guest kernel panic. The message has the end of the guest's console output. Files that "
-        "were not yet copied back are lost."
+        "guest kernel panic. The message has the end of the guest's console output. If the "
+        "command had started, the VM's disk is kept, and `maxwell recover` copies back the files "
+        "that the guest had synced."
     ),
     "MX2101": (
         "A program that VMs need is not installed, or the selected monitor cannot run on this "
