@@ -79,6 +79,7 @@ const QUALITY: u16 = (1 << 9) - 1;
 
 /// An exponential clock, stored as its residual at a given virtual time. The residual only changes
 /// when virtual time advances, so only the last bid before a decision has any effect.
+/// Rescaling a stored wait instead would add a rounding error at each bid change.
 #[derive(Clone, Copy, Debug)]
 #[repr(C, packed(4))]
 pub(crate) struct Clock {

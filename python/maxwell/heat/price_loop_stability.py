@@ -5,6 +5,9 @@ K is the loop gain, D the delay, τ the heat sink's time constant and s the Lapl
 Pricing on predicted temperature cancels the heat sink's lag. Pricing on current temperature gives
 K·e^(−sD)/(s(1+sτ)), whose phase margin is only a few degrees. Both cases are solved numerically;
 `maxwell lab heat --gain` checks them in simulation.
+
+A shorter interval between decisions is less destabilising than a steeper price slope, because the
+cost of a move filters out small price differences.
 """
 
 from __future__ import annotations

@@ -134,7 +134,8 @@ class BaselineModel:
 
     After N symbols from an alphabet of size n, symbol s has probability `2^16 + (2^32 - n 2^16) (2
     count(s) + 1) // (2 N + n)`. This is the Krichevsky-Trofimov estimator (1981), mixed with the
-    uniform distribution so that no probability is below 2^-16.
+    uniform distribution so that no probability is below 2^-16. Clipping instead would need a pass
+    over all symbols.
 
     Args:
         outcomes: alphabet size, 2 to 256.
