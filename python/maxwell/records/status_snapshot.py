@@ -1,6 +1,6 @@
 """Status snapshots for the live table and `sample` events, taken every epoch (100 ms).
 
-All quantities are integers except the estimate `bankrupt_in_s`. See docs/design/control-plane.md.
+All quantities are integers except the estimate `bankrupt_in_s`.
 """
 
 from __future__ import annotations
