@@ -1,6 +1,6 @@
 """Tier T1 verification: checks matrix products against secret random vectors.
 
-Freivalds' algorithm (1977) checks A = X·W by comparing A·r with X·(W·r) for a random r. The auditor
+Freivalds' algorithm (1979) checks A = X·W by comparing A·r with X·(W·r) for a random r. The auditor
 precomputes W·r, so a check takes one pass over X and A instead of a matrix multiplication (as in
 Slalom, Tramèr and Boneh 2019). The audited process must not know r. A failed check leaks
 information about r, so the secret must then be replaced.

@@ -27,7 +27,7 @@ def prompt_options(
         click.option("--prompt", metavar="TEXT", help=prompt_help),
         click.option(
             "--prompt-file", type=click.Path(path_type=Path, allow_dash=True), metavar="FILE",
-            help="Read the prompt from a UTF-8 file, or from standard input if FILE is -.",
+            help="Read the prompt from a text file, or from standard input if FILE is -.",
         ),
         click.option("--system", metavar="TEXT", help="System message that precedes the prompt."),
         click.option(
