@@ -94,7 +94,7 @@ class NvmlDevice:
             uuid=self.card.uuid,
             at_ns=at_ns,
             counter_uj=None if counter_mj is None else counter_mj * 1000,
-            power_mw=instant_mw or usage_mw,
+            power_mw=instant_mw or usage_mw,  # Average power is the last resort.
             power_source="instant_power" if instant_mw else "power_usage",
             power_limit_mw=self.card.power_limit_mw,
             utilisation_percent=0 if rates is None else rates.gpu,

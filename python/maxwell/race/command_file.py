@@ -75,7 +75,13 @@ def split_commands(text: str, *, name: str) -> list[str]:
 
 
 def _continues(command: str, ending: _Ending, backslashes: list[bool], line: str) -> bool | None:
-    """Returns whether the `line` after a comment continues `command`; None if that is unclear."""
+    """Returns whether the `line` after a comment continues `command`; None if that is unclear.
+
+    It is unclear if the comment ends a command that is unfinished (only assignments, or a trailing
+    `&&`, `||` or `|`), or whose next line is indented further or starts with a redirection. It is
+    also unclear if the comment continues the command, but the line is not indented further and
+    either starts the same program again or also follows a comment line without a backslash.
+    """
     is_rest = line.lstrip().startswith(_NOT_A_COMMAND)
     seems_rest = is_rest or _REDIRECTION.match(line) or _indent(line) > _indent(command)
     if ending == "comment":

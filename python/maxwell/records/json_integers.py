@@ -2,6 +2,7 @@
 
 JSON parsers that use doubles round integers above 2**53, which is about 9 GJ in microjoules or 104
 days in nanoseconds. The key selects the encoding, so each key always has the same type.
+Add each new unit to `UNIT_WORDS`.
 """
 
 from __future__ import annotations
