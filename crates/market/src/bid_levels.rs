@@ -2,7 +2,7 @@
 //!
 //! Bids are rounded down to the grid. This makes a rate a table lookup, makes changes within a step
 //! free, and keeps the price at or below the submitted bid. At the default temperature 1/4, rates
-//! lie on a 2^(1/16) grid.
+//! lie on a 2^(1/16) grid. A bidder at its minimum price competes at the level below that price.
 
 use crate::fixed_point::low64;
 

@@ -9,7 +9,8 @@ escrow.
 A sponsor pays for each bit once. For a stream, a process receives a block's value minus what was
 already paid for the same block. For a predicate, only the first claim about a number is paid. Total
 payments therefore stay below kappa · log2(1 / p0(outcome)) for any set of participants, and are
-deterministic. See docs/design/information.md.
+deterministic. Netting within a block keeps gross payments within that bound too.
+See docs/design/information.md.
 """
 
 from __future__ import annotations

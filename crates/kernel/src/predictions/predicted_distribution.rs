@@ -55,6 +55,7 @@ impl Belief {
         let raised = self.probabilities.get(outcome).copied().unwrap_or(0).max(FLOOR);
         let headroom = ONE - u64::from(FLOOR) * self.probabilities.len() as u64;
         if self.above <= headroom {
+            // Not rescaled, so that a copy of the baseline gains nothing from rounding.
             return raised;
         }
         // Both factors are below 2^32.

@@ -19,6 +19,8 @@ use crate::shared_counters::prefetch;
 /// Slices shorter than this are assumed not to include OS preemption, which lasts longer.
 pub(super) const STEAL_CHECK_NS_MIN: u64 = 300_000;
 /// Slices longer than this always read thread CPU time; the 250 ns cost is then negligible.
+/// Preemptions typically last at least this long, so a higher limit would miss them in guests
+/// whose slices are always long.
 const STEAL_CHECK_NS_MAX: u64 = 1_000_000;
 /// Host calls that took longer than this in a slice may have waited for a disk.
 const IO_WAIT_NS_MIN: u64 = 20_000;

@@ -1,6 +1,8 @@
 """Estimates what the runner's own work costs, so that a VM can set funds aside for it.
 
 The runner is billed and frozen with its job. The figures allow for emulation on a busy host.
+CPU time is valued at the last price that the VM paid. The real cost of a copy depends on the number
+of files and on the processor.
 """
 
 from __future__ import annotations

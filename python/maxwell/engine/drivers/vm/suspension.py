@@ -2,7 +2,8 @@
 
 A VM is suspended while it is broke (`on_broke = "pause"`), while its user has paused it, or while
 the daemon holds it for a move or a restart. The runner does the work and is frozen with its job, so
-this module also sets the job's pause reserve, its allowed overrun and its bid.
+this module also sets the job's pause reserve, its allowed overrun and its bid. Running the work
+outside the auction would need a second way to thaw and bill a process tree.
 """
 
 from __future__ import annotations
