@@ -48,6 +48,8 @@ pub(super) fn build(
 }
 
 impl Builder<'_> {
+    /// Commits to the sum of the weight rows that the public tokens select. Hiding the prompt
+    /// would need a committed selector.
     fn embeddings(&mut self, tile: usize, tokens: &[u32]) -> Expr {
         let (operation, width) = (Operation::global("embeddings"), Index::Axis(self.axes.width));
         let row = |(position, token): (usize, &u32)| {
@@ -91,6 +93,7 @@ impl Builder<'_> {
             let mut hidden = self.activate(site("hidden", tile), &normed, layer);
             if architecture.gated {
                 let up = self.dense(site("up", tile), &normed, &[axes.hidden], layer.up_shift);
+                // The product is not committed. It is an operand of the next dense layer.
                 hidden = hidden.times(&up.expr());
             }
             let skip = if architecture.post_norm { &normed } else { &x };

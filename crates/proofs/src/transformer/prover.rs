@@ -75,6 +75,7 @@ impl Prover {
     }
 
     /// Returns a checksum and the Merkle tree's leaves, which spare later instances the encoding.
+    /// The leaves take at most 8 MiB.
     #[must_use]
     pub fn saved_commitment(&self) -> Vec<u8> {
         [&self.checksum[..], self.weights.tree.level(0).as_flattened()].concat()

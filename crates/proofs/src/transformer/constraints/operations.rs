@@ -115,6 +115,7 @@ impl Builder<'_> {
             );
             centered = centered - mean;
         }
+        // This is the circuit's largest value, at most 2^63 + 2^56.
         let square = centered.contract(&centered, &[width]) + Expr::constant(epsilon);
         let root = self.unsigned((site, "root"), &row, 31).expr();
         self.require_bounded(
