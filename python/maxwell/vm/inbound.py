@@ -34,6 +34,9 @@ class Inbound:
 
     Exec has odd stream numbers and published ports have even ones, so each has its own limit.
 
+    The runner accepts nothing during a change set: a new process would freeze in the command's
+    cgroup, and the agent would wait for it.
+
     Args:
         listeners: the service of each listening descriptor.
     """

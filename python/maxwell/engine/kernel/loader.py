@@ -1,4 +1,7 @@
-"""Loads the BPF scheduler and assigns its job slots to cgroups."""
+"""Loads the BPF scheduler and assigns its job slots to cgroups.
+
+The program searches for a task's slot from the root cgroup down, so nesting cannot hide a task.
+"""
 
 from __future__ import annotations
 

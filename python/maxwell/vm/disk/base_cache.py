@@ -46,6 +46,7 @@ def provide_base(path: Path, shares: Sequence[Share], owner: tuple[int, int], ca
             and errors <= _LASTING_ERRORS
             and path.stat().st_size >= BASE_BYTES_MIN
             # The base must not have an entry that was created after the name was computed.
+            # A directory that changed during the copy is not cached.
             and root_times == _root_times(shares)
             and name == _entry_name(shares, owner)
         ):

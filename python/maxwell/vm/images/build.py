@@ -45,7 +45,8 @@ DEFAULT_PACKAGES: Final = (
     "procps",
 )
 GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, "git", "python3-pip", "python3-venv")
-"""The packages of every VM image. Node images share only `DEFAULT_PACKAGES`."""
+"""The packages of every VM image. Node images share only `DEFAULT_PACKAGES`. Debian's scripts
+compile Python's standard library to bytecode."""
 _PACKAGE: Final = re.compile(r"[a-z0-9][a-z0-9+.-]*[a-z0-9+]([=/][\w.+:~-]+)?", re.ASCII)
 _PACKAGE_MOUNT: Final = "/run/packages"
 _MERGED_DIRECTORIES: Final = ("bin", "sbin", "lib", "lib64")
