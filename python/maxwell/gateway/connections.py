@@ -32,6 +32,7 @@ class DescriptorPool:
     """Divides the process's descriptors among all jobs' listeners and connections.
 
     A job may hold no more than remain free. An eighth is kept for new listeners and other files.
+    An idle job holds one for each open connection, and a sandbox or VM one more for its listener.
 
     Attributes:
         idle: the connections that are between requests, oldest first.

@@ -36,6 +36,7 @@ _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo
 _INPUT_SHARE_DIVISOR: Final = 5
 """If the input estimate exceeds a fifth of the funds, count its tokens before limiting output."""
 _COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
+"""The provider is not asked to count the tokens of a request under 1 kB."""
 _SHARE_TOKENS_MIN: Final = 1_024
 """A concurrent call waits for this much output, or for 1.5 times the longest response so far."""
 _MARGIN_TOKENS: Final = 64
