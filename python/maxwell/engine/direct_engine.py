@@ -1,4 +1,7 @@
-"""Assembles the engine for a standalone command, without cells or the native extension."""
+"""Assembles the engine for a standalone command, without cells or the native extension.
+
+It loads fewer features than `AuctionEngine`, to keep start-up short.
+"""
 
 from __future__ import annotations
 

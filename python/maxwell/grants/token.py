@@ -145,7 +145,8 @@ class GrantIssuer:
 
     Args:
         secret: the user's 32-byte Ed25519 private key. A separate key is derived from it, so that
-            grant signatures cannot be confused with the node's other signatures.
+            grant signatures cannot be confused with the node's other signatures. Deriving it avoids
+            a second key file.
     """
 
     def __init__(self, secret: bytes) -> None:

@@ -1,7 +1,7 @@
 """Sends the bills of attempts that ran on this node to the node that holds the paying account.
 
 A bill that cannot be delivered is stored in the job's row, where the holder finds it later, even if
-this node is gone by then.
+this node is gone by then. Storing every bill there would cost one more write per attempt.
 """
 
 from __future__ import annotations

@@ -31,7 +31,10 @@ class Takeover:
         self._next_check_s: dict[str, float] = {}
 
     async def verify(self) -> None:
-        """Compares each ledger in the engine with its head, unless that was done in this epoch."""
+        """Compares each ledger in the engine with its head, unless that was done in this epoch.
+
+        An older replica gets a new snapshot, and a newer one is imported into the database.
+        """
         holdings, name = self._holdings, self._reconciler.name
         for home in sorted(holdings.held.keys() - holdings.heads.keys(), reverse=True):
             head = await holdings.store.head(holdings.key_of(home))

@@ -2,7 +2,7 @@
 
 Placement asks before it funds a job, so a job normally waits unfunded. Estimates can be wrong and
 other programs share the limits, so a driver can also hand back a start that Linux refused. A job
-waits only while another job could free the resource.
+waits only while another job could free the resource. A refused job keeps its funds and its place.
 """
 
 from __future__ import annotations
