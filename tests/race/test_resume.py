@@ -19,7 +19,7 @@ from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.resume import plan_resume
 from maxwell.race.store import SavedRace
 from maxwell.records.run_directory import RunDirectory
-from support.program import await_true
+from support.program import HANG_S, await_true
 
 LOSS = r"loss=(\S+)"
 COUNTED = "echo {n} >> starts; echo loss={n} # {index}"
@@ -288,3 +288,16 @@ def test_more_sampled_trials_are_added(race, tmp_path):
     second = race(COUNTED, vary={"n": "uniform(1,2)"}, trials=4)
     assert all(trial in second.trials for trial in first.trials)
     assert len(starts(tmp_path)) == len(set(starts(tmp_path))) == 4
+
+
+def test_only_the_winner_of_all_runs_is_reported_as_failed(race):
+    commands = ["echo loss=2", "echo loss=3; exit 1", "echo loss=1; exit 1", "echo loss=4"]
+    warnings = [" ".join(race(*commands[:count]).warnings) for count in range(1, 5)]
+    assert ["did not succeed" in text for text in warnings] == [False, False, True, True]
+
+
+def test_idle_trial_is_stopped_behind_a_kept_winner(race, monkeypatch):
+    race("echo loss=1")
+    monkeypatch.setattr("maxwell.race.stopping.IDLE_TIMEOUT_S", 0.2)
+    result = race("echo loss=1", "echo loss=2; sleep 9999", duration=f"{HANG_S} s")
+    assert (result.ending, result.trials[1].state) == ("finished", "stopped")

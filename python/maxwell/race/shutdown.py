@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -56,11 +55,6 @@ class RaceShutdown:
         if leader.spec.judge is not None and leader.job is not None and not leader.is_scored:
             self._state.warn(
                 "stale", f"{leader.name} ran after its last score, which may be out of date"
-            )
-        if math.isfinite(leader.score) and (best := leader.result()).state == "failed":
-            self._state.warn(
-                "failed",
-                f"the best value came from {leader.name}, which did not succeed: {best.reason}",
             )
         stops = [
             self._stop_gracefully(trial, reason) if trial is leader else trial.stop(reason)

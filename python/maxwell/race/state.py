@@ -65,8 +65,11 @@ class RaceState:
             if trial.name in history.kept:
                 values = self._for_policy(trial, [value for _, value in saved.curve])
                 curve = [(uj, value) for (uj, _), value in zip(saved.curve, values, strict=True)]
+                trial.last_value = saved.values.last
                 policy.restore(number, curve, has_finished=saved.result.state == "finished")
             self._check_values(trial, is_final=saved.result.state == "finished")
+        kept = (trial for trial in trials if trial.name in history.kept)
+        self._best_kept = sorted(kept, key=self.rank)[:1]
 
     def begin(self, trial: Trial) -> None:
         """Opens an attempt, unless one is open. Call this before each turn."""
@@ -97,6 +100,9 @@ class RaceState:
         self.settle()
         values = {name: history.values for name, history in self._histories.items()}
         result = self.result()
+        if (best := result.best) and best.state == "failed":
+            text = f"the best value came from {best.name}, which did not succeed: {best.reason}"
+            self.warn("failed", text)
         winner = result.winner if self._config.rank_by == "best" else None
         if winner and (text := outlier_warning(winner, values, self._config.sign)):
             self.warn("outlier", text)
@@ -142,7 +148,7 @@ class RaceState:
 
     @property
     def leader(self) -> Trial:
-        return min(self.started, key=self.rank, default=self.trials[0])
+        return min([*self._best_kept, *self.started], key=self.rank, default=self.trials[0])
 
     def record(self, trial: Trial, scores: Sequence[float] = ()) -> None:
         """Passes a trial's new effort and values to the policy, and checks the target."""
