@@ -67,7 +67,7 @@ def measure(name: str, case: Case, source: str, runs: int = 3) -> None:
     one = prove(1, digest=model.digest)
     baseline = run_in_subprocess(1, source=source, prompt=prompt, reply=one["reply"], runs=runs)
     two, hidden = prove(2, digest=model.digest), prove(2, digest=hidden_model.digest)
-    assert one["reply"] == two["reply"] == hidden["reply"]
+    assert one["reply"] == two["reply"]  # Hiding rounds the scales, so its tokens may differ.
 
     reply = f"+ {case.reply_length}" if case.reply_length else "tokens"
     row = f"{case.model}, {case.prompt_length} {reply}"
