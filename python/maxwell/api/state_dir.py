@@ -118,7 +118,7 @@ class StateDirectory:
             raise NodeError(
                 f"a node is already running in {self.path}",
                 code="MX2003",
-                hint="inspect it with `maxwell ps`, or start another node with a different --state",
+                hint="stop it first, or use another state directory; `maxwell ps` lists its jobs",
             ) from error
         for name in (SOCKET_FILE, CONNECTION_FILE):
             (self.path / name).unlink(missing_ok=True)

@@ -119,6 +119,10 @@ class Tariff:
             hint = f"; published estimates come with: {extra_command('models')}"
         elif no_energy and writes and (near := nearest_energy_rates(shown)) is not None:
             hint = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
+        if not terms.is_published and (
+            terms.prices not in (None, _LOCAL) or terms.joules is not None
+        ):
+            hint += "; if the model already has a line, add the key to that one"
         remedy = "Add"
         can_meter = not (terms.is_published or _is_cloud(model, address))
         if can_meter and (server := loopback_address(address)):

@@ -164,7 +164,7 @@ def _lost(status: Process, node: str) -> Process:
         outcome="lost",
         cause="node_lost",
         reason=f"it was pinned to node {node}, which went down; it may continue if that node "
-        "returns, and until then all the credits that it held count as paid",
+        "returns before it is removed, and meanwhile all the credits that it held count as paid",
         age_ms=max(status.age_ms, int(age.total_seconds() * 1_000)),
         balance_credits=0,
         power_mw=0,
