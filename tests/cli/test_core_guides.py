@@ -16,7 +16,7 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from cli.shell import DOCS, blocks, user_environment
-from maxwell import RaceResult
+from maxwell import RaceResult, connect_sync
 from maxwell.api.state_dir import read_connection_info
 from support.model_server import MODEL, model_server
 from support.program import HANG_S, await_true, children_of, kill
@@ -154,6 +154,9 @@ def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
     reader.repeat("maxwell account ls", "lab", "a")
     reader.type("maxwell ps --all")
     assert reader.run("maxwell submit --wait --account lab samples:hello.wasm") == "hello, world\n"
+    with connect_sync(project / "new") as node:
+        credits = sum(account.balance_credits for account in node.accounts() if account.node == "a")
+    assert credits > 98e9, "the failed node's budget is kept"
 
 
 @pytest.mark.slow

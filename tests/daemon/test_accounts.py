@@ -98,3 +98,14 @@ def test_income_cap_reads_only_accounts_with_income(
     monkeypatch.setattr(made.economy.ledger, "balance", lambda name: read.append(name) or 0)
     made.book.expire_income()
     assert read == ["default"]
+
+
+@pytest.mark.parametrize("line", ["budget", "adopted", "power"])
+@pytest.mark.parametrize("has_default_cap", [True, False])
+def test_default_power_cap_expires_only_income(made, line, has_default_cap):
+    ledger, credits = made.economy.ledger, 10**7 * J
+    made.economy.has_default_cap = has_default_cap
+    ledger.mint(credits, line=line)
+    ledger.fund_account("default", credits)
+    made.book.expire_income()
+    assert (ledger.balance("default") >= credits) == (has_default_cap and line != "power")

@@ -189,7 +189,7 @@ class Daemon:
             engine = AuctionEngine(
                 stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
             )
-            engine.economy.covers_gpus = self._has_default_cap
+            engine.economy.has_default_cap = self._has_default_cap
             persistent.track(engine.processes, engine.economy)
             prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
             compile_queue = stack.enter_context(CompileQueue(engine.compiled_folder, prepare))

@@ -328,7 +328,9 @@ class AuctionEngine(Engine):
     def power_cap_mw(self) -> int | None:
         """The power cap. A default cap includes the power limits of the assigned cards."""
         cap_mw, gpus = self.config.power_mw, self._gpu_billing
-        return cap_mw + gpus.limit_mw if cap_mw and gpus and self.economy.covers_gpus else cap_mw
+        return (
+            cap_mw + gpus.limit_mw if cap_mw and gpus and self.economy.has_default_cap else cap_mw
+        )
 
     def _make_gpu_billing(self) -> GpuBilling | None:
         if self.gpus is None:

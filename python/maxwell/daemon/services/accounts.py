@@ -315,11 +315,20 @@ class AccountManager:
         return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // PPM
 
     def expire_income(self) -> None:
-        """Removes credits in excess of one hour's income from each account that receives income."""
-        economy = self._engine.economy
+        """Removes credits in excess of one hour's income from each account that receives income.
+
+        The default power cap spares the budget of an earlier boot or of a replaced node, which
+        would otherwise be lost by omitting `--budget`.
+        """
+        economy, ledger = self._engine.economy, self._engine.economy.ledger
+        spared = (
+            ledger.minted("budget") + ledger.minted("adopted") if economy.has_default_cap else 0
+        )
         for name, share_ppm in self._shares.items():
-            if share_ppm and (surplus := economy.ledger.balance(name) - self._income_cap(name)) > 0:
-                economy.ledger.expire(name, surplus)
+            if share_ppm:
+                limit = self._income_cap(name) + (spared if name == DEFAULT_ACCOUNT else 0)
+                if (surplus := ledger.balance(name) - limit) > 0:
+                    ledger.expire(name, surplus)
 
 
 def _default_of(name: str) -> str:
@@ -359,5 +368,5 @@ def log_mint_limits(engine: AuctionEngine) -> None:
         opening_credits=ledger.minted("opening"),
         budget_credits=ledger.minted("budget"),
         power_mw=engine.config.power_mw or 0,
-        covers_gpus=engine.economy.covers_gpus,
+        covers_gpus=engine.economy.has_default_cap,
     )

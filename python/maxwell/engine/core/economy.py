@@ -61,7 +61,7 @@ class Economy:
 
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
-        covers_gpus: whether the power cap is a node's default, which does not limit GPUs.
+        has_default_cap: whether the power cap is a node's default, which does not limit GPUs.
         payers: maps each grant's account to the account that funded it. Processes paid by a grant
             bid and receive income under the funding account, so splitting a grant gives no
             advantage.
@@ -86,7 +86,7 @@ class Economy:
     ) -> None:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
-        self.covers_gpus = False
+        self.has_default_cap = False
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.remote_jobs: Collection[int] = ()
@@ -173,7 +173,7 @@ class Economy:
         An account without income keeps its fixed balance, so the credits go to the common account,
         which funded it. The recipient is also brought up to the working balance for `cards`.
         """
-        if not self.covers_gpus:
+        if not self.has_default_cap:
             return
         recipient = account if self.has_income(account) else self.common_account
         if credits := max(energy_uj, cards * GPU_FLOAT_UJ - self.ledger.balance(recipient)):

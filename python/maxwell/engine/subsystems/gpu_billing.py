@@ -113,7 +113,7 @@ class GpuBilling(Subsystem):
             )
         economy, count = self._engine.economy, sum(len(one.cards) for one in self._jobs.values())
         economy.cover_gpus(entry.config.account, cards=count)
-        if self._has_income(entry) and not economy.covers_gpus and economy.net_mw < limit_mw:
+        if self._has_income(entry) and not economy.has_default_cap and economy.net_mw < limit_mw:
             self._warn(
                 entry,
                 f"its GPUs can draw {format_power(limit_mw)}, more than the power cap allows, so "
@@ -262,7 +262,7 @@ class GpuBilling(Subsystem):
             charges.cut_off = _unreadable_status(job, left)
 
     def _power_advice(self, job: _Job) -> str:
-        if self._engine.economy.covers_gpus:
+        if self._engine.economy.has_default_cap:
             return "raise --power on the node that holds its account"
         if self._engine.economy.net_mw >= job.charges.limit_mw:
             return "raise --power or the account's income share"
