@@ -144,6 +144,7 @@ def test_the_commands_of_a_page_work_as_typed(page: str, tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1_500)  # A fixed energy lasts longer on low-power cores.
 @pytest.mark.parametrize(
     "page", [page for page in PAGES if page in LONG_PAGES or LONG.keys() & set(commands(page))]
 )

@@ -89,7 +89,8 @@ def test_calls_pay_once_for_server_gpu_energy_up_to_the_limit(private_mode, serv
 @pytest.mark.extended
 def test_call_is_cut_off_at_the_energy_limit(mode, server):
     result = mode.run(job_for(server, compute(30), energy_max="4J"))
-    assert (result.record["outcome"], result.statuses) == ("bankrupt", [402]), result.summary
+    assert (result.record["outcome"], result.billed("refused")) == ("bankrupt", 1), result.summary
+    assert result.statuses in ([402], [])  # SIGTERM may arrive before the job logs the response.
     assert result.billed("truncated") == 1
     assert 0 < result.billed("energy_uj") - result.billed("overrun_uj") <= millionths("4J")
     assert server.cpu_ns() < 15_000_000_000

@@ -88,7 +88,8 @@ def test_calls_are_charged_under_a_power_cap(run_job, tmp_path):
 @only("command", "fleet")
 def test_proof_is_cut_off_at_the_energy_limit(run_job):
     result = run_job(chat("a" * 900, model="tiny", maxwell_proof=True), energy_max="3J")
-    assert (result.record["outcome"], result.statuses) == ("bankrupt", [402]), result.summary
+    assert (result.record["outcome"], result.billed("refused")) == ("bankrupt", 1), result.summary
+    assert result.statuses in ([402], [])  # SIGTERM may arrive before the job logs the response.
     assert result.billed("energy_uj") - result.billed("overrun_uj") <= millionths("3J")
     result.mode.audit(result.run)
 
