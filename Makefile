@@ -267,6 +267,11 @@ test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setu
 	@.ci/system-packages ip
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
+SEEDS ?= 1-100
+.PHONY: simulate
+simulate: $(DEV_STAMP) build ## Runs the cluster simulation: SEEDS=7 or SEEDS=1-1000.
+	@PYTHONPATH=python:tests $(PY) -m simulation $(SEEDS)
+
 .PHONY: test-verifier-setup test-verifier
 test-verifier-setup: verifier
 	@.ci/system-packages chromium
