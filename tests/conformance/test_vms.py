@@ -243,12 +243,16 @@ def test_time_limit_stops_a_vm(mode, mode_name):
 
 @only_in_vm()
 def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
-    result = mode.run(shell("echo kept > result; sync; echo c > /proc/sysrq-trigger; sleep 60"))
+    script = "echo kept > result; : > script; sync; echo c > /proc/sysrq-trigger; sleep 60"
+    result = mode.run(shell(script))
     assert (result.record["cause"], result.done.code) == ("results_missing", 125), result.summary
     disk = re.findall(r"`maxwell recover (\S+)`", result.summary)[0]
     assert disk in mode.why(result.run)
     output_of("recover", disk, *(("--to", result.run.directory) if mode_name == "cluster" else ()))
-    assert (result.run.directory / "result").read_text() == "kept\n"
+    found = [
+        (result.run.directory / name).read_text() for name in ("result", "script", "script.vm")
+    ]
+    assert found == ["kept\n", script, ""]
     mode.audit(result.run)
 
 

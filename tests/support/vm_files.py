@@ -158,9 +158,11 @@ class Guest:
         self.sync()
 
     def recover(self, state: bytes) -> None:
-        """Replaces both sides as a recovery does, and applies one change set."""
+        """Replaces both sides as in the recovery of a consistent disk, and applies its changes."""
         self.close()
-        self.transfer = FileTransfer(self.shares, LIMIT_BYTES, state, is_recovery=True)
+        self.transfer = FileTransfer(
+            self.shares, LIMIT_BYTES, state, is_recovery=True, is_consistent=True
+        )
         self._start_agent()
 
     def request_changes(self, until):

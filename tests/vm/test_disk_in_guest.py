@@ -9,6 +9,7 @@ import signal
 
 import pytest
 
+from maxwell.vm.disk.directory import is_consistent, mark_consistent
 from maxwell.vm.disk.recovery import recover
 from support.program import await_true, children_of
 from support.supervised_vm import started
@@ -71,8 +72,11 @@ def test_host_follows_the_overlay_and_a_recovery_completes_it(tmp_path, seed):
         evaluate(vm, "mutate(Path('r'), random.Random(0), 6), os.sync()")
         expected = evaluate(vm, "snapshot(Path())")
         kill(vm)
+    disk = work.with_suffix(".disk")
+    assert not is_consistent(disk)  # Change sets before the command's exit do not count.
+    mark_consistent(disk)  # The command wrote nothing after its `sync`.
     for _ in range(2 if seed else 1):
-        assert recover(work.with_suffix(".disk")) == ([], "", ([], True))
+        assert recover(disk) == ([], "", ([], True), True)
         assert snapshot(work) == expected
 
 
@@ -86,6 +90,7 @@ def test_full_disk_gives_enospc_and_keeps_the_results(tmp_path):
         vm.supervisor.process.stdin.close()
         assert vm.wait_for("gone")[0] == 0
     assert read_tree(work) == {"result": "kept\n"}
+    assert is_consistent(work.with_suffix(".disk"))
 
 
 @pytest.mark.slow
@@ -114,5 +119,6 @@ def test_write_error_on_the_host_fails_the_job_and_synced_files_are_recovered(tm
         vm.supervisor.process.stdin.close()
         assert "the host's disk may be full" in vm.wait_for("vm", "failed")[1]
         assert vm.wait_for("gone")[0] == 125
-    assert recover(work.with_suffix(".disk")).failure == ""
+    result = recover(work.with_suffix(".disk"))
+    assert (result.failure, result.is_consistent) == ("", False)
     assert read_tree(work) == {"input": "old", "result": "kept\n"}

@@ -17,7 +17,7 @@ from maxwell.util.raw_terminal import window_size
 from maxwell.vm import protocol
 from maxwell.vm.channel import AgentChannel
 from maxwell.vm.disk.base_image import read_index
-from maxwell.vm.disk.directory import content_bytes_max, save_baselines
+from maxwell.vm.disk.directory import content_bytes_max, mark_consistent, save_baselines
 from maxwell.vm.endpoints import Connection, Files, StandardInput, StandardOutput, output_mode
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.inbound import Inbound
@@ -105,6 +105,7 @@ class Session:
         limit_bytes = content_bytes_max(self._disk) if self._disk else spec.machine.memory_mib << 20
         self.transfer: Final = FileTransfer(spec.shares, limit_bytes, state.files)
         self._syncs_due = self.transfer.completed
+        self._awaits_final_flush = False
         self.is_stopped = False
         self.write_failure = ""
 
@@ -183,6 +184,7 @@ class Session:
 
     def sync_files(self) -> None:
         """Asks the guest for the files that have changed."""
+        self._awaits_final_flush = self.state.exit is not None and self.is_synced
         self._syncs_due += 1
         self.transfer.expect_changes()
         self.channel.send(Kind.SYNC, self.state.needs_all_files)
@@ -234,6 +236,9 @@ class Session:
             {None, *(descriptor for descriptor, events in ready.items() if events & _WRITABLE)},
             may_read=channel.has_room,
         )
+        if self._awaits_final_flush and self._disk is not None and self.transfer.is_disk_synced:
+            self._awaits_final_flush = False
+            mark_consistent(self._disk)
         if self.transfer.completed > completed:
             # With older baselines, a recovery saves more files under conflict names.
             with suppress(OSError):

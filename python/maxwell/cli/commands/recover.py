@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, print_warning, printable
+from maxwell.cli.ui.console import print_hint, print_note, print_warning, printable
 from maxwell.cli.ui.step_progress import step_progress
 from maxwell.errors import VmError
 
@@ -33,6 +33,9 @@ def command(
     A fresh VM copies them from the job's kept disk, which is then deleted. DISK is the name of a
     disk or of its job. Without it, the kept disks are listed. Run this on the machine that ran the
     job, as the same user.
+
+    After a crash, files on the disk may be incomplete. Your files are then neither replaced nor
+    deleted, and the VM's versions are saved beside them as FILE.vm.
     """
     from maxwell.vm.kept_disks import kept_disks
 
@@ -110,5 +113,11 @@ def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> None:
         print_warning(text)
     if result.failure:
         raise VmError(result.failure, code="MX2107", hint=hint)
-    if not settings.quiet:
+    if not result.is_consistent:
+        print_warning(
+            f"the disk of {disk.owner.job} was not shut down cleanly, so its latest results may be "
+            f"missing or incomplete; nothing in {directory} was replaced or deleted"
+        )
+        print_hint("check new files before you use them, and compare each FILE.vm with FILE")
+    elif not settings.quiet:
         print_note(f"recovered the files of {disk.owner.job} to {directory}")

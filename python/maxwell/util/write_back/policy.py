@@ -24,3 +24,5 @@ class Policy(NamedTuple):
     Unsafe unless those that predate the job are copied or protected."""
     keeps_excluded: bool = False
     """Whether an excluded result counts as not delivered, since the job had other patterns."""
+    keeps_originals: bool = False
+    """Whether a crash may have damaged the job's files, so that none may replace a host entry."""

@@ -2,7 +2,8 @@
 
 No symlink is followed, and each file is replaced atomically. Deletions wait for the end of the
 change set, so a renamed file always exists under at least one name. If the host has also changed or
-deleted an entry, the host's state stays and the job's version is saved as `NAME.SUFFIX`.
+deleted an entry, or the job's version may be damaged, the host's state stays and the job's version
+is saved as `NAME.SUFFIX`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,15 @@ from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import put_file
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
 from maxwell.util.write_back.path_filter import PathFilter
-from maxwell.util.write_back.report import NOT_DELETED, RECREATED, RENAMED, UNAPPLIED
+from maxwell.util.write_back.report import (
+    NOT_DELETED,
+    RECOVERED,
+    RECREATED,
+    RENAMED,
+    SAVED_BESIDE,
+    UNAPPLIED,
+    UNVERIFIED,
+)
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
 
 if TYPE_CHECKING:
@@ -95,12 +104,15 @@ class WriteBack:
             file.inherit(name)
             mode = self._merge_mode(path, mode, current)
         file.finish(mode, mtime_ns)
-        if current is None and self._may_create(path) and file.create_as(name):
+        is_new = current is None and self._may_create(path)
+        if is_new and file.create_as(name):
             version = self._read(name, file.parent_fd)
             self._count(None, version)
             self._record(path, version)
         else:
             self._install(path, file.parent_fd, file.link_temporarily(), name)
+        if is_new and self.policy.keeps_originals:
+            self.report.add(RECOVERED, UNVERIFIED, self.baseline.host_path(path))
 
     def copy_file(self, path: str, source: Path, mode: int, mtime_ns: int) -> None:
         """Like `put_file`, but an existing file keeps its mode and hard links.
@@ -270,11 +282,14 @@ class WriteBack:
         is_deleted = self.baseline.expects(path, is_directory=False)
         return not (is_deleted or self.filter.completes_repository(path))
 
+    def _may_replace(self, path: str, current: Fingerprint) -> bool:
+        return not self.policy.keeps_originals and self.baseline.is_unchanged(path, current)
+
     def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
         """Renames a new file or symlink to its name, or to another name in case of a conflict."""
         version = self._read(temporary, fd)
         current = self._read(name, fd)
-        is_known = current is not None and self.baseline.is_unchanged(path, current)
+        is_known = current is not None and self._may_replace(path, current)
         if current is None:
             is_free = self._may_create(path)
         else:
@@ -302,8 +317,10 @@ class WriteBack:
         """Notes that the job's entry was created as `other`, because it cannot have `name`."""
         is_repository = self.filter.completes_repository(path)
         self._rename(path, other)
-        if current is None or not self.baseline.is_unchanged(path, current):
+        if current is None or not self._may_replace(path, current):
             outcome, reason = RENAMED, self._reason(path, is_deleted=current is None)
+            if current is not None and self.policy.keeps_originals:
+                outcome, reason = SAVED_BESIDE, UNVERIFIED
             if is_repository:
                 outcome = "saved under a new name"
                 reason = f"{_BARE_REPOSITORY}; review its config and hooks, then remove the suffix"

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _LAYOUT: Final = "layout"
 _BASELINES: Final = "baselines"
+_CONSISTENT: Final = "consistent"
 
 
 def prepare_disk(spec: RunnerSpec, snapshot: Path | None) -> Path | None:
@@ -81,6 +82,20 @@ def save_baselines(directory: Path, state: bytes) -> None:
     """Stores the result of `FileTransfer.state`."""
     _replace(directory / _BASELINES, state)
     sync_path(directory)
+
+
+def mark_consistent(directory: Path) -> None:
+    """Records that the command has ended, and that all of its writes are on the disk.
+
+    The mark is not flushed, because without it a recovery only keeps more of the host's files.
+    """
+    with suppress(OSError):
+        create_private(directory / _CONSISTENT).close()
+
+
+def is_consistent(directory: Path) -> bool:
+    """Returns whether the files on a disk are known to be as its command left them."""
+    return os.path.exists(directory / _CONSISTENT)
 
 
 def is_recoverable(directory: Path) -> bool:

@@ -18,7 +18,7 @@ from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.errors import VmError
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.vm.channel import AgentChannel
-from maxwell.vm.disk.directory import content_bytes_max, load_shares
+from maxwell.vm.disk.directory import content_bytes_max, is_consistent, load_shares
 from maxwell.vm.endpoints import Files
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.images.boot_files import boot_files
@@ -53,6 +53,8 @@ class Recovery(NamedTuple):
     failure: str
     """Why some changes are still missing; empty if all have arrived."""
     missing: Missing
+    is_consistent: bool
+    """Whether the files are known to be whole. If not, no host file was replaced or deleted."""
 
 
 def recover(
@@ -63,6 +65,9 @@ def recover(
     progress: Progress | None = None,
 ) -> Recovery:
     """Applies all changes on a disk to the host. Files that have arrived before are no conflicts.
+
+    A crash leaves files empty, truncated or filled with zeros, and nothing shows which. Unless the
+    disk was flushed after its command ended, changed files are saved beside the host's versions.
 
     Args:
         directory: a disk directory. A checkpoint that shares its disk must not resume afterwards.
@@ -88,7 +93,10 @@ def recover(
             shares = _moved(shares, os.path.realpath(target))
         # Hard links and sparse files arrive as full copies, so they can exceed the drives.
         limit_bytes = content_bytes + _free_bytes(shares)
-        transfer = FileTransfer(shares, limit_bytes, state, is_recovery=True)
+        is_whole = is_consistent(directory)
+        transfer = FileTransfer(
+            shares, limit_bytes, state, is_recovery=True, is_consistent=is_whole
+        )
         stack.enter_context(closing(transfer))
         machine = _machine(directory, progress, emulate=emulate)
         monitor = create_monitor(machine, checked_bubblewrap(), "maxwell_recovery=1")
@@ -100,7 +108,7 @@ def recover(
             failure = transfer.take_failure()
         except VmError as error:
             failure = error.message
-        return Recovery(transfer.take_warnings(), failure, transfer.missing())
+        return Recovery(transfer.take_warnings(), failure, transfer.missing(), is_whole)
 
 
 def _free_bytes(shares: list[Share]) -> int:

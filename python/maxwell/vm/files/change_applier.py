@@ -52,6 +52,7 @@ class ChangeApplier:
         self.completed = 0
         self.failure = ""
         self.pending = PendingFiles()
+        self.is_disk_synced = False
         self._prefix = ""
         self._writers = writers
         self._unflushed = {writer: UnflushedEntries(writer) for writer in writers.values()}
@@ -74,6 +75,8 @@ class ChangeApplier:
         elif record.kind == Kind.SHARE:
             if record.size not in self._writers:
                 raise invalid_stream("changes to a directory that is not writable")
+            # A guest whose disk has failed ends the change set after its list.
+            self.is_disk_synced = self.pending.is_listed
             self._writer = self._writers[record.size]
             self._prefix = f"{self._writer.root}/" if record.size else ""
         elif record.kind == Kind.LISTED:

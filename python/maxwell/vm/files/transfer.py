@@ -35,6 +35,8 @@ class FileTransfer:
         state: the result of `state()` when resuming a checkpoint. The shares must be in the same
             order, but may be copies at other host paths that preserve modification times.
         is_recovery: whether a new guest repeats all changes, of which `state` may lack some.
+        is_consistent: whether a recovery's disk is known to have all of the command's writes.
+            If not, no host entry is replaced or deleted.
 
     Raises:
         VmError: MX2105 if the state is invalid.
@@ -47,6 +49,7 @@ class FileTransfer:
         state: bytes | None = None,
         *,
         is_recovery: bool = False,
+        is_consistent: bool = False,
     ) -> None:
         self._shares = shares
         self._limit_bytes = limit_bytes
@@ -70,7 +73,12 @@ class FileTransfer:
             share, baseline = shares[index], self._baselines[index]
             if not share.read_only:
                 writer = writers[index] = share_writer(share, baseline, self._report)
-                writer.policy = writer.policy._replace(reuses_conflict_copies=is_recovery)
+                if is_recovery:
+                    writer.policy = writer.policy._replace(
+                        reuses_conflict_copies=True,
+                        keeps_originals=not is_consistent,
+                        applies_deletions=is_consistent,
+                    )
                 writer.filter.trees = trees
         self._applier = ChangeApplier(shares, writers, limit_bytes, is_recovery=is_recovery)
         self._parser = ChangeParser(self._applier)
@@ -80,6 +88,11 @@ class FileTransfer:
     def completed(self) -> int:
         """The number of change sets that this object has received completely and flushed."""
         return self._applier.completed
+
+    @property
+    def is_disk_synced(self) -> bool:
+        """Whether the guest has flushed its disk for the change set that was requested last."""
+        return self._applier.is_disk_synced
 
     def record_base(self, index: BaseIndex) -> None:
         """Takes the baselines of a new guest from its base."""
@@ -94,7 +107,7 @@ class FileTransfer:
 
     def expect_changes(self) -> None:
         """Notes that a change set has been requested, whose files are not known yet."""
-        self._applier.pending.is_listed = False
+        self._applier.pending.is_listed = self._applier.is_disk_synced = False
 
     def missing(self) -> Missing:
         """Returns the files that the current or last change set has not delivered."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import stat
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.write_back.baseline import is_bytecode_cache
 from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import NOT_DELETED, NOT_WRITTEN, PROTECTED, Refusal
 from maxwell.util.write_back.writer import WriteBack
@@ -36,6 +37,8 @@ def share_writer(share: Share, baseline: Baseline, report: Report) -> WriteBack:
 def admit(writer: WriteBack, record: Record) -> bool:
     """Returns whether to apply a change, and reports one that is refused or needs attention."""
     path = record.path
+    if writer.policy.keeps_originals and is_bytecode_cache(path):
+        return False  # Python rebuilds a missing cache, but fails on a truncated one.
     refusal = writer.filter.refusal(path, _FILE_TYPES.get(record.kind, stat.S_IFREG))
     if refusal or record.kind == Kind.EXCLUDED:
         outcome = NOT_DELETED if record.kind == Kind.DELETED else NOT_WRITTEN
