@@ -19,6 +19,7 @@ from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.member import Member
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.errors import InsufficientEnergy
+from maxwell.util.clock import SYSTEM_CLOCK
 
 
 class FakeEngine:
@@ -69,6 +70,7 @@ class FakeMember:
     """
 
     name = "a"
+    clock = SYSTEM_CLOCK
 
     def __init__(self, *, recovers_at_ms: int = 0, buffers_writes: bool = True) -> None:
         self.store = FakeStore()

@@ -52,7 +52,7 @@ def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
 def test_adopted_history_replaces_no_newer_result(tmp_path: Path, names: list[str]) -> None:
     config = ProcessConfig(name="w", module="w", account="default", parallel=1)
     template = BatchTemplate(config, tmp_path, 1.0, cluster_job="{}")
-    older = batch_status(0, template, BatchCursor(last_index=1, succeeded=1))
+    older = batch_status(0, template, BatchCursor(last_index=1, succeeded=1), 0.0)
     with closing(MoneyServices(tmp_path, 1)) as node:
         node.batches.adopt(replace(template, submitted_s=9.0), BatchCursor(last_index=1, failed=1))
         for name in names:

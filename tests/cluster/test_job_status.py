@@ -6,6 +6,7 @@ import pytest
 
 from maxwell.cluster.core.job_status import describe_status, process_of
 from maxwell.cluster.core.state_schema import JobRow, Restart
+from maxwell.util.clock import SYSTEM_CLOCK
 
 
 @pytest.mark.parametrize(
@@ -23,8 +24,8 @@ def test_job_on_failed_node_is_unknown(restart: Restart, then: str) -> None:
         pid=7,
         restart=restart,
     )
-    assert process_of(row).state == "running"
-    assert process_of(row, is_lost=True).state == "unknown"
+    assert process_of(row, SYSTEM_CLOCK).state == "running"
+    assert process_of(row, SYSTEM_CLOCK, is_lost=True).state == "unknown"
     description = describe_status(row, is_lost=True)
     assert "node b is down" in description
     assert then in description

@@ -10,6 +10,7 @@ from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs import file_transfer
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
+from maxwell.util.clock import SYSTEM_CLOCK
 
 
 @pytest.mark.parametrize(
@@ -38,6 +39,7 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         unsettled = property(lambda _: views.pop())  # Ends the loop after two iterations.
 
     member = SimpleNamespace(
+        clock=SYSTEM_CLOCK,
         is_connected=is_connected,
         reconciler=View(has_lease=lambda _: has_lease, group=[]),
         now_ms=int,

@@ -11,6 +11,7 @@ from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow
 from maxwell.cluster.jobs import row_sync
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import HANG_S
 
 
@@ -25,6 +26,7 @@ def test_job_that_left_the_cache_does_not_look_deleted(tmp_path, monkeypatch):
         reconciler.on_node_update(node, 1, 0)
     jobs = reconciler.jobs
     member = SimpleNamespace(
+        clock=SYSTEM_CLOCK,
         name="a", reconciler=reconciler, jobs=jobs, now_ms=int, is_connected=True, job_listeners=[]
     )
 

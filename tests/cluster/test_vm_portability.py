@@ -23,6 +23,7 @@ from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.env_secret_masking import mask
+from maxwell.util.clock import SYSTEM_CLOCK
 
 KEY = "sk-0123456789abcdefghij"
 
@@ -39,6 +40,7 @@ class Router(SubmissionRouter):
         self.reconciler.metrics = self.reconciler.nodes["a"] = node
         self._uploads = job.uploads
         self._member = SimpleNamespace(
+            clock=SYSTEM_CLOCK,
             name="a",
             jobs={},
             reconciler=self.reconciler,

@@ -8,10 +8,11 @@ from typing import Any, cast
 import pytest
 
 from maxwell.config import AccountConfig, FleetConfig, NodeConfig
-from maxwell.daemon.services import accounts
 from maxwell.daemon.services.accounts import AccountManager
+from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.errors import NodeError
+from support.clock import FakeClock
 
 J = 1_000_000
 
@@ -32,16 +33,16 @@ class AccountFixture:
 
 
 @pytest.fixture
-def made(monkeypatch: pytest.MonkeyPatch) -> AccountFixture:
+def made() -> AccountFixture:
     default = AccountConfig(name="default", funds_uj=100 * J, income_share_ppm=1_000_000)
     node = NodeConfig(power_mw=50_000, idle_power_mw=1_000)
     fleet = FleetConfig(node=node, accounts=(default,), processes=(), base_dir=Path("/"))
     economy = Economy(fleet, idle_power_mw=1_000)
     now = [0.0]
-    monkeypatch.setattr(accounts, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    clock = RunClock(FakeClock(lambda: int(now[0] * 1e9)))
     rows = Rows()
     processes = SimpleNamespace(by_account={})
-    engine = cast("Any", SimpleNamespace(economy=economy, processes=processes))
+    engine = cast("Any", SimpleNamespace(economy=economy, processes=processes, clock=clock))
     book = AccountManager(engine, cast("Any", SimpleNamespace(accounts=rows)))
     return AccountFixture(book, economy, rows, now)
 

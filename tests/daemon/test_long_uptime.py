@@ -24,6 +24,7 @@ from maxwell.engine.core.process_table import ProcessTable
 from maxwell.market.rewards import RewardBook
 from maxwell.records.node_clock import NodeClock
 from receipts.simulated_node import SimulatedNode
+from support.clock import FakeClock
 
 DAY_S = 86_400
 
@@ -34,9 +35,7 @@ class LongNode(SimulatedNode):
     def __init__(self, state: Path, **options: Any) -> None:
         super().__init__(state, lambda: Store(state / "node.db"), **options)
         self.persistent = PersistentState(self.store, RollbackFence(state, self.store))
-        self.usage = UsageTracker(
-            self.store, clock=NodeClock(wall=lambda: self.now_ns, boot=lambda: self.now_ns)
-        )
+        self.usage = UsageTracker(self.store, clock=NodeClock(FakeClock(lambda: self.now_ns)))
         self.living = SimpleNamespace(known=self.entries, last_pid=0, unreaped=())
         self.ledger.track()
         self.persistent.commit_boot(BootRecord(boot=1), self.ledger)

@@ -11,6 +11,7 @@ from maxwell.daemon.services.grants import REVOKED_KEPT
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.errors import InsufficientEnergy, NodeError
 from maxwell.market.grant_limits import Allowance
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.money_services import J, MoneyServices
 
 
@@ -69,7 +70,7 @@ def test_new_and_aac8372_reservations_survive_a_clock_step(node, monkeypatch):
     node.grants.open("grant:0123", GrantRow("default", "cluster"), allowance)
     assert ask(node, ExtendGrant("0123", 0, 0)) == {"0123": J}
     (share,) = ask(node, Reserve("default", J))
-    monkeypatch.setattr(time, "time", lambda: now_s + 1_000 * 86_400)
+    monkeypatch.setattr(SYSTEM_CLOCK, "wall_ns", lambda: int(now_s + 1_000 * 86_400) * 10**9)
     node.grants.poll()
     ask(node, Settle([Bill("0123", 5), Bill(share, 7), Bill("0123", 5)]))
     assert node.balance == 10_000 * J - 12

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.daemon.sd_notify import STATUS_NS, SystemdNotifier
+from support.clock import FakeClock
 
 S = 10**9
 
@@ -36,7 +37,7 @@ def test_notification_lifecycle(door: tuple[socket.socket, str]) -> None:
     listening, name = door
     environ = {"NOTIFY_SOCKET": name, "WATCHDOG_USEC": "6000000", "HOME": "/"}
     now = [100 * S]
-    notifier = SystemdNotifier(environ, lambda: now[0])
+    notifier = SystemdNotifier(environ, FakeClock(lambda: now[0]))
     assert environ == {"HOME": "/"}  # Commands must not inherit the notification socket.
     assert notifier.is_enabled
     notifier.extend_timeout(30, "recovers")
@@ -61,7 +62,7 @@ def test_only_status_is_sent_without_watchdog(tmp_path: Path, watch: dict[str, s
         listening.bind(str(tmp_path / "notify"))
         listening.setblocking(False)
         notifier = SystemdNotifier(
-            {"NOTIFY_SOCKET": str(tmp_path / "notify"), **watch}, lambda: now[0]
+            {"NOTIFY_SOCKET": str(tmp_path / "notify"), **watch}, FakeClock(lambda: now[0])
         )
         for _ in range(3):
             notifier.heartbeat(lambda: "idle")
@@ -75,7 +76,7 @@ def test_heartbeat_is_retried_when_socket_is_full(tmp_path: Path) -> None:
         listening.bind(str(tmp_path / "notify"))
         listening.setblocking(False)
         environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "2000000"}
-        notifier = SystemdNotifier(environ, lambda: now[0])
+        notifier = SystemdNotifier(environ, FakeClock(lambda: now[0]))
         for _ in range(5_000):  # Exceeds the socket's queue length.
             notifier.heartbeat()
             now[0] += S

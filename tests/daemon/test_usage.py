@@ -22,6 +22,7 @@ from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.records.node_clock import NodeClock
+from support.clock import FakeClock
 
 DAY_S = 86_400
 pytestmark = pytest.mark.native
@@ -50,7 +51,7 @@ class SimulatedNode:
         self.usage = UsageTracker(
             self.store,
             retention_days=self.retention_days,
-            clock=NodeClock(wall=self.now_ns, boot=self.now_ns),
+            clock=NodeClock(FakeClock(self.now_ns)),
         )
 
     def now_ns(self) -> int:

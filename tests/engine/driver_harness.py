@@ -12,6 +12,7 @@ from maxwell.config.schema import (
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import HANG_S, await_true
 
 WORKLOADS = {
@@ -42,7 +43,7 @@ class Harness:
         self.base, self.stdout, self._numbers = base, {}, count()
         journal = Journal(None, None, self._on_output)
         self.engine = AuctionEngine(
-            stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=128
+            stack, fleet, journal, clock=RunClock(SYSTEM_CLOCK), processes_max=128
         )
         self.engine.announce()
         self.driver = self.engine.drivers[driver]

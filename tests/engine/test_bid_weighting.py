@@ -16,6 +16,7 @@ from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.subsystems import bid_weighting
 from maxwell.market.bid_multiplier import QUALITY_NEW_PPM, QUALITY_PPM_MAX, QUALITY_PPM_MIN
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.exit_causes import KILLED
 
 pytestmark = pytest.mark.native
@@ -26,7 +27,7 @@ def engine(tmp_path: Path) -> Iterator[AuctionEngine]:
     node = {"budget": "1 J", "cells": 1, "quality_bits_per_joule": 1}
     fleet = parse_fleet({"node": node}, tmp_path, use="node")
     with ExitStack() as stack:
-        clock = RunClock(is_virtual=False)
+        clock = RunClock(SYSTEM_CLOCK)
         made = AuctionEngine(stack, fleet, Journal(None, None, None), clock=clock, processes_max=8)
         made.economy.common_account = "default"
         yield made

@@ -18,6 +18,7 @@ from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.errors import LedgerError
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.exit_causes import KILLED
 from support.program import await_true
 
@@ -35,7 +36,7 @@ class EngineHarness:
         node = NodeConfig(cells=2, budget_uj=10**9, core_power_mw=5_000, idle_power_mw=1_000)
         account = AccountConfig(name="a", funds_uj=10**9)
         fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=directory)
-        clock = RunClock(is_virtual=False)
+        clock = RunClock(SYSTEM_CLOCK)
         self.engine = AuctionEngine(
             stack, fleet, Journal(None, None, None), clock=clock, processes_max=4
         )

@@ -24,6 +24,7 @@ from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
+from maxwell.util.clock import SYSTEM_CLOCK
 from outbound.conftest import Server, server
 from support.exit_causes import KILLED
 from support.guests import write
@@ -56,7 +57,7 @@ class EngineHarness:
     """An engine configured as in the daemon, with a manually stepped event loop."""
 
     def __init__(self, stack: ExitStack, directory: Path, fleet: FleetConfig, module: str) -> None:
-        clock = RunClock(is_virtual=False)
+        clock = RunClock(SYSTEM_CLOCK)
         journal = Journal(None, None, None)
         self.engine = AuctionEngine(stack, fleet, journal, clock=clock, processes_max=CONCURRENCY)
         self.engine.announce()

@@ -25,6 +25,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.records.node_clock import NodeClock
 from maxwell.records.run_metrics import exit_event_fields
 from receipts.synthetic_run import signer
+from support.clock import FakeClock
 
 S = 1_000_000_000
 TRUE = admitted_program("true", {})
@@ -122,7 +123,7 @@ class SimulatedNode:
             self.store,
             self.state / "records",
             clock=NodeClock(
-                wall=lambda: self.now_ns + self.clock_offset_ns, boot=lambda: self.now_ns
+                FakeClock(lambda: self.now_ns, lambda: self.now_ns + self.clock_offset_ns)
             ),
             **self.options,
         )

@@ -8,6 +8,7 @@ import pytest
 from maxwell.market.daily_limits import DAY_S, DailyLimits
 from maxwell.market.grant_limits import Allowance, Allowances
 from maxwell.records.node_clock import PERIODS_MAX, SETTLE_NS, ClockState, NodeClock
+from support.clock import FakeClock
 
 START_S = 20_000 * DAY_S + 3_600
 SETTLE_S = SETTLE_NS // 10**9
@@ -31,10 +32,8 @@ class Machine:
 
     def start(self, state):
         self.clock = NodeClock(
+            FakeClock(lambda: self.uptime_s * 10**9, lambda: self.wall_s * 10**9, str(self.boots)),
             msgspec.json.decode(msgspec.json.encode(state), type=ClockState | None),
-            str(self.boots),
-            wall=lambda: self.wall_s * 10**9,
-            boot=lambda: self.uptime_s * 10**9,
         )
 
     def reboot(self, step_s):

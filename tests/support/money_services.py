@@ -12,7 +12,9 @@ from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
+from maxwell.util.clock import SYSTEM_CLOCK
 
 J = 1_000_000
 
@@ -32,7 +34,7 @@ class MoneyServices:
             economy=Economy(fleet, idle_power_mw=0),
             processes=SimpleNamespace(by_account={}, current={}, new_pid=count(1).__next__),
             journal=SimpleNamespace(event=_ignore),
-            clock=SimpleNamespace(elapsed_ns=0),
+            clock=RunClock(SYSTEM_CLOCK),
         )
         self.store = Store(state / "node.db")
         persistent = PersistentState(self.store, SimpleNamespace(written_s=0.0))

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
-from maxwell.records.node_clock import NodeClock
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.vm.disk import directory
 from maxwell.vm.kept_disks import (
     GROUP_DISKS_MAX,
@@ -37,10 +37,11 @@ def create(job="job", **fields):
 def advance(monkeypatch):
     """Returns a function that lets days pass, or only steps the system clock."""
     offsets_ns = {"wall": 0, "boot": 0}
-    clocks, utime = NodeClock.__init__.__kwdefaults__, os.utime
+    utime = os.utime
     for name in offsets_ns:
-        monkeypatch.setitem(clocks, name, lambda n=name, read=clocks[name]: read() + offsets_ns[n])
-    monkeypatch.setattr(time, "time", lambda: clocks["wall"]() / 1e9)
+        read = getattr(SYSTEM_CLOCK, f"{name}_ns")
+        monkeypatch.setattr(SYSTEM_CLOCK, f"{name}_ns", lambda n=name, r=read: r() + offsets_ns[n])
+    monkeypatch.setattr(time, "time", SYSTEM_CLOCK.wall_s)
     monkeypatch.setattr(os, "utime", lambda path, *_: utime(path, (time.time(), time.time())))
 
     def advance(days, *, is_step=False):

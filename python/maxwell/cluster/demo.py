@@ -10,7 +10,6 @@ import os
 import subprocess
 import sys
 import tempfile
-import time
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
@@ -22,6 +21,7 @@ from maxwell.cluster.node_api_models import fail_fan, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -108,10 +108,10 @@ def run_demo(count: int, emit: Callable[[str], None]) -> bool:
 
 
 def _poll(client: SyncNode, duration_s: float) -> Iterator[ClusterSnapshot]:
-    deadline = time.monotonic() + duration_s
-    while time.monotonic() < deadline:
+    deadline = SYSTEM_CLOCK.monotonic_s() + duration_s
+    while SYSTEM_CLOCK.monotonic_s() < deadline:
         yield ClusterSnapshot(client)
-        time.sleep(POLL_INTERVAL_S)
+        SYSTEM_CLOCK.sleep(POLL_INTERVAL_S)
 
 
 def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -> SyncNode:
@@ -160,8 +160,8 @@ def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -
 
 
 def _wait(predicate: Callable[[], bool], timeout_s: float, message: str) -> None:
-    deadline = time.monotonic() + timeout_s
+    deadline = SYSTEM_CLOCK.monotonic_s() + timeout_s
     while not predicate():
-        if time.monotonic() > deadline:
+        if SYSTEM_CLOCK.monotonic_s() > deadline:
             raise NodeError(message)
-        time.sleep(0.1)
+        SYSTEM_CLOCK.sleep(0.1)

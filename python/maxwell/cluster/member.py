@@ -11,7 +11,6 @@ import itertools
 import os
 import secrets
 import socket
-import time
 from contextlib import suppress
 from pathlib import Path
 from random import SystemRandom
@@ -40,7 +39,6 @@ from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.environment import configured_providers
@@ -87,6 +85,7 @@ class Member:
     def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
         self._config = config
         self._engine = engine
+        self.clock: Final = engine.clock
         secret = _load_node_secret(Path(config.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
@@ -96,7 +95,7 @@ class Member:
             self.name,
             id_,
             rng=SystemRandom(),
-            instance=_instance_id(Path(config.state)),
+            instance=_instance_id(Path(config.state), self.clock.boot_id()),
             is_responsive=self._monitor.is_responsive,
             has_checkpoint=self.vms.store.has,
         )
@@ -127,10 +126,9 @@ class Member:
             journal_path=Path(config.state) / ATTEMPTS_FILE,
         )
 
-    @staticmethod
-    def now_ms() -> int:
+    def now_ms(self) -> int:
         """Returns monotonic time since boot, including time spent suspended."""
-        return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
+        return self.clock.boot_ns() // 1_000_000
 
     @property
     def is_connected(self) -> bool:
@@ -388,10 +386,10 @@ class Member:
                 await self._rows.execute(actions.Announce(left.row, revision))
 
 
-def _instance_id(state: Path) -> str:
+def _instance_id(state: Path, boot_id: str) -> str:
     """Returns `NodeRow.instance`, which differs between two copies of a state directory."""
     found = state.stat()
-    place = f"{system_boot_id()} {found.st_dev} {found.st_ino}"
+    place = f"{boot_id} {found.st_dev} {found.st_ino}"
     return hashlib.sha256(place.encode()).hexdigest()[:12]
 
 

@@ -7,7 +7,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
@@ -25,12 +24,14 @@ from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDi
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.util.child_process import wait_or_kill
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.api.state_dir import StateDirectory
     from maxwell.config import ProcessConfig
+    from maxwell.util.clock import Clock
 
 SWEEP_INTERVAL_S: Final = 600
 RESTART_DELAY_S: Final = 1.0
@@ -54,7 +55,9 @@ class ApiProcess:
         state: StateDirectory,
         listeners: Listeners | int | None,
         cluster: Mapping[str, object] | None = None,
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
+        self._clock = clock
         self._state = state
         self._cluster = cluster
         self._listeners = listeners if isinstance(listeners, Listeners) else Listeners(listeners)
@@ -65,7 +68,7 @@ class ApiProcess:
         # No race: clients cannot connect before `listen`.
         state.socket.chmod(0o600)
         self._socket.listen(BACKLOG)
-        self.uploads: Final = UploadStore(state.path / UPLOADS_DIR)
+        self.uploads: Final = UploadStore(state.path / UPLOADS_DIR, clock)
         if (state.path / CLUSTER_KEY_FILE).exists():
             self.uploads.migrate_pins()
         self._sweep_at_s = 0.0
@@ -74,7 +77,7 @@ class ApiProcess:
         self._start(child_end)
 
     def _start(self, child_end: socket.socket) -> None:
-        self._started_s = time.monotonic()
+        self._started_s = self._clock.monotonic_s()
         listeners = self._listeners
         listening = [
             listener
@@ -126,13 +129,13 @@ class ApiProcess:
         `processes` lists all running, pending and restarting processes, and is read only when a
         sweep is due.
         """
-        now_s = time.monotonic()
+        now_s = self._clock.monotonic_s()
         if now_s < self._sweep_at_s:
             return
         self._sweep_at_s = now_s + SWEEP_INTERVAL_S
         processes = list(processes)
         digests = self.uploads.digests_of(processes)
-        directories = WorkDirectories(self._state.path / WORK_DIRECTORIES_DIR)
+        directories = WorkDirectories(self._state.path / WORK_DIRECTORIES_DIR, self._clock)
         in_use = {process.directory_id for process in processes}
         # Deleting large files would block the engine loop.
         with suppress(RuntimeError):  # At the process limit, the next sweep does the work.
@@ -150,7 +153,10 @@ class ApiProcess:
 
         A restart is due no sooner than `RESTART_DELAY_S` after the previous start.
         """
-        return not self.channel.is_open and time.monotonic() - self._started_s >= RESTART_DELAY_S
+        return (
+            not self.channel.is_open
+            and self._clock.monotonic_s() - self._started_s >= RESTART_DELAY_S
+        )
 
     def restart(self) -> None:
         """Restarts the API process. Clients must reconnect."""

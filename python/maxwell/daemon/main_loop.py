@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import os
 import signal
-import time
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -42,6 +41,7 @@ from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import InternalError, NodeError
 from maxwell.units import NS_PER_S
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.records.segments import RetentionPolicy
+    from maxwell.util.clock import Clock
 
 PROCESSES_MAX: Final = 10_000
 """Maximum number of concurrent processes."""
@@ -104,6 +105,7 @@ class Daemon:
         audit_retention: RetentionPolicy | None = None,
         log_retention: RetentionPolicy | None = None,
         cluster: Mapping[str, object] | None = None,
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         if config.scheduler == "kernel":
             from maxwell.engine.kernel.capabilities import withhold_from_children
@@ -112,6 +114,7 @@ class Daemon:
             # Fail before calibration, and before recovery changes the state directory.
             require_support(Host.current(), config.cells)
             withhold_from_children()
+        self._clock = clock
         self._state = state
         self._file_config = file_config
         self._listeners = listeners
@@ -120,7 +123,7 @@ class Daemon:
         self._usage_days = usage_days
         self._audit_retention = audit_retention
         self._log_retention = log_retention
-        self._notifier = SystemdNotifier()
+        self._notifier = SystemdNotifier(clock=clock)
         # Also covers units that do not set TimeoutStartSec.
         self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
         model = energy_model(config, cells=config.cells, on_measure=on_measure)
@@ -158,6 +161,7 @@ class Daemon:
             startup = open_and_recover(
                 stack,
                 self._state,
+                self._clock,
                 opening_uj=self._opening_uj,
                 budget_uj=self.config.budget_uj or 0,
                 sponsors=fleet.sponsors,
@@ -170,16 +174,17 @@ class Daemon:
                 startup.persistent,
                 startup.audit_log,
             )
-            api_process = ApiProcess(self._state, self._listeners, self._cluster)
+            api_process = ApiProcess(self._state, self._listeners, self._cluster, self._clock)
             stack.callback(api_process.close)
             journal = DaemonJournal(
                 self._state.logs,
                 api_process.channel,
+                self._clock,
                 on_measure=self._on_measure,
                 records=audit_log,
                 retention=self._log_retention,
             )
-            clock = RunClock(is_virtual=False)
+            clock = RunClock(self._clock)
             recovered = RecoveredState(
                 startup.recovered.ledger,
                 startup.meters.path(boot_record.boot),
@@ -266,9 +271,9 @@ class Daemon:
                     cells.unwatch(self._wakeup_read)
                     has_vms = any(entry.vm for entry in engine.processes)
                     timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
-                    drain_deadline_ns = time.monotonic_ns() + timeout_ns
+                    drain_deadline_ns = self._clock.monotonic_ns() + timeout_ns
                     dispatcher.drain()
-            now = time.monotonic_ns()
+            now = self._clock.monotonic_ns()
             is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
             if engine.pauses.needs_poll:
@@ -277,7 +282,7 @@ class Daemon:
             if not cells.has_open:
                 raise InternalError("all worker processes have failed")
             dispatcher.poll()
-            now = time.monotonic_ns()
+            now = self._clock.monotonic_ns()
             is_epoch_over = now >= next_epoch and not (is_idle and dispatcher.is_idle)
             if is_epoch_over:
                 next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
@@ -300,7 +305,7 @@ class Daemon:
 
     def _is_drained(self, engine: AuctionEngine, drain_deadline_ns: int) -> bool:
         """Returns whether all commands have exited during shutdown, or the wait timed out."""
-        if not drain_deadline_ns or time.monotonic_ns() > drain_deadline_ns:
+        if not drain_deadline_ns or self._clock.monotonic_ns() > drain_deadline_ns:
             return drain_deadline_ns > 0
         return not any(
             e.capabilities.graceful_stop and e.placed for e in engine.processes.current.values()
@@ -316,7 +321,7 @@ class Daemon:
         """
         if (
             dispatcher.storage_error is not None
-            and time.monotonic() - self._tried_s < COMMIT_RETRY_S
+            and self._clock.monotonic_s() - self._tried_s < COMMIT_RETRY_S
         ):
             return False
         try:
@@ -329,7 +334,7 @@ class Daemon:
                     "%s; rejecting new work until writes succeed (no data is lost)", error.message
                 )
             dispatcher.on_commit_failed(error)
-            self._tried_s = time.monotonic()
+            self._tried_s = self._clock.monotonic_s()
             return False
         if dispatcher.storage_error is not None:
             _log.warning("the state database is writable again; accepting new work")

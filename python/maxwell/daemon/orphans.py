@@ -10,12 +10,12 @@ from __future__ import annotations
 import hashlib
 import os
 import signal
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.errors import NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -39,10 +39,10 @@ def kill_orphans(state: Path) -> int:
         NodeError: MX2003 if a process does not exit within the timeout.
     """
     marker = f"{MARK_VARIABLE}={daemon_marker(state)}".encode()
-    start_s = time.monotonic()
+    start_s = SYSTEM_CLOCK.monotonic_s()
     killed: set[int] = set()
     while orphans := _marked_pids(marker):
-        elapsed_s = time.monotonic() - start_s
+        elapsed_s = SYSTEM_CLOCK.monotonic_s() - start_s
         if elapsed_s > KILL_TIMEOUT_S:
             raise NodeError(
                 f"failed to kill processes left by the previous daemon in {state}: "
@@ -55,7 +55,7 @@ def kill_orphans(state: Path) -> int:
                 with suppress(OSError):
                     os.kill(pid, signal.SIGKILL)
             killed |= orphans
-        time.sleep(_POLL_INTERVAL_S)
+        SYSTEM_CLOCK.sleep(_POLL_INTERVAL_S)
     return len(killed)
 
 

@@ -10,11 +10,14 @@ import faulthandler
 import logging
 import os
 import socket
-import time
 from typing import TYPE_CHECKING, Final
+
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
+
+    from maxwell.util.clock import Clock
 
 STATUS_NS: Final = 10_000_000_000
 """Interval between status updates, unless the watchdog needs a shorter one."""
@@ -27,7 +30,7 @@ class SystemdNotifier:
 
     Args:
         environ: holds the socket address and the watchdog settings.
-        clock_ns: a monotonic clock.
+        clock: times the heartbeats.
 
     Attributes:
         is_enabled: whether a notification socket is configured and has not failed.
@@ -36,7 +39,7 @@ class SystemdNotifier:
     def __init__(
         self,
         environ: MutableMapping[str, str] | None = None,
-        clock_ns: Callable[[], int] = time.monotonic_ns,
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         environ = os.environ if environ is None else environ
         address = environ.pop("NOTIFY_SOCKET", "")
@@ -45,7 +48,7 @@ class SystemdNotifier:
         # A leading @ denotes an abstract socket. Other forms, such as `vsock:…`, are for VM hosts.
         self._address = address.replace("@", "\0", 1) if address[:1] == "@" else address
         self.is_enabled = address[:1] in ("/", "@")
-        self._clock_ns = clock_ns
+        self._clock = clock
         self._interval_ns = STATUS_NS
         self._has_watchdog = is_watched and watch_us.isdecimal() and int(watch_us) > 0
         if self._has_watchdog:
@@ -66,11 +69,11 @@ class SystemdNotifier:
         systemd restarts a daemon that misses the watchdog timeout. `status` returns a status line
         and is called only when a heartbeat is due.
         """
-        if not self.is_enabled or self._clock_ns() < self._next_ns:
+        if not self.is_enabled or self._clock.monotonic_ns() < self._next_ns:
             return
         lines = ("WATCHDOG=1",) if self._has_watchdog else ()
         if self._send(*lines, _status(status()), flags=socket.MSG_DONTWAIT):
-            self._next_ns = self._clock_ns() + self._interval_ns
+            self._next_ns = self._clock.monotonic_ns() + self._interval_ns
 
     def extend_timeout(self, seconds: int, status: str = "") -> None:
         """Extends the startup or shutdown timeout to `seconds` from now."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.recovery import RecoveryResult
     from maxwell.market.ledger import Ledger
     from maxwell.records.segments import RetentionPolicy
+    from maxwell.util.clock import Clock
 
 
 class StartupState(NamedTuple):
@@ -43,6 +44,7 @@ class StartupState(NamedTuple):
 def open_and_recover(
     stack: ExitStack,
     state: StateDirectory,
+    clock: Clock,
     *,
     opening_uj: int,
     budget_uj: int,
@@ -55,6 +57,7 @@ def open_and_recover(
     Args:
         stack: closes the opened resources.
         state: the state directory.
+        clock: the machine's clocks.
         opening_uj: opening balance, minted on the first boot only.
         budget_uj: the `--budget` value, a total over all boots. Only the part that earlier boots
             have not minted is added to the default account.
@@ -68,7 +71,7 @@ def open_and_recover(
     meters = MeterFiles(state.path)
     meters.kill_commands()  # A process that is frozen with cgroup v1 survives a plain SIGKILL.
     kill_orphans(state.path)
-    store = Store(state.database)
+    store = Store(state.database, clock=clock)
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)

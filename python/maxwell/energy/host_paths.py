@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -56,13 +55,6 @@ class HostPaths(msgspec.Struct, frozen=True, kw_only=True):
     def boot_id(self) -> str:
         """Returns the kernel's boot ID, or an empty string if it is unreadable."""
         return read_attribute(self.procfs / "sys/kernel/random/boot_id")
-
-    def boot_clock_id(self) -> str:
-        """Identifies the boot clock, which a time namespace can offset. Empty if it is unknown."""
-        boot_id, offsets = self.boot_id(), ""
-        with suppress(OSError):
-            offsets = (self.procfs / "self/timens_offsets").read_text("ascii")
-        return boot_id and " ".join([boot_id, *offsets.split()])
 
     def busy_ns(self) -> int | None:
         """Returns the machine's busy CPU time since boot, or None if it is unreadable.

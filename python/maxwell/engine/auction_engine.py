@@ -128,7 +128,7 @@ class AuctionEngine(Engine):
         self.model, idle_is_sure, learns_idle = select_energy_model(config, journal)
         self.energy = NodeEnergy(
             self.model,
-            virtual_ns=(lambda: clock.elapsed_ns) if clock.is_virtual else None,
+            clock,
             learns_idle=learns_idle,
             by_hour=not self._is_run,
             warn=lambda text: journal.warn(clock.elapsed_ns, text),

@@ -24,6 +24,7 @@ from maxwell.engine.subsystems.guest_api.listener import GuestListener
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import EnergyError
 from maxwell.executor.process_tree import parent_pid
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     import select
@@ -69,7 +70,7 @@ class DirectEngine(Engine):
         command: DirectCommand,
         is_cancelled: Callable[[], bool] = bool,
     ) -> None:
-        super().__init__(fleet, journal, RunClock(is_virtual=False), is_run=True)
+        super().__init__(fleet, journal, RunClock(SYSTEM_CLOCK), is_run=True)
         node, (spec,) = fleet.node, fleet.processes
         self.model = command_model(node)
         self.economy = Economy(fleet, idle_power_mw=0, has_rewards=False)
@@ -109,6 +110,7 @@ class DirectEngine(Engine):
         self.direct.place(self.entry)
         self.energy = NodeEnergy(
             self.model,
+            self.clock,
             read_cpu=self.direct.cpu_times,
             warn=lambda text: self.journal.warn(self.clock.elapsed_ns, text),
         )

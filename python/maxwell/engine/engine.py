@@ -130,6 +130,7 @@ class Engine(ABC):
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
         self.driver_of(process).register(entry)
+        entry.registered_s = self.clock.source.wall_s()
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
             entry.warnings = self.driver_of(process).start_warnings(process)

@@ -26,10 +26,12 @@ from maxwell.gateway.billing_ipc import (
     read_by_owner,
     write,
 )
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Setup, ToGateway, ToOwner
+    from maxwell.util.clock import Clock
 
 BACKLOG: Final = 4_096
 """Every job may connect while the process starts."""
@@ -59,11 +61,13 @@ class GatewayProcess:
     """The gateway process, its TCP listener and its control connection.
 
     Attributes:
+        clock: times the deadlines of the process and its jobs.
         port: TCP port on 127.0.0.1, once a job has called `listen`.
         busy: the numbers of the jobs that have a call in flight.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock = SYSTEM_CLOCK) -> None:
+        self.clock: Final = clock
         self._epoll = select.epoll()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         """Keeps `fileno` readable if `receive` has read the messages of other jobs."""
@@ -153,7 +157,7 @@ class GatewayProcess:
             else:
                 self.busy.discard(number)
         # The jobs have now handled the last process's messages, so their setups are current.
-        if is_wanted or (self._retry_at is not None and time.monotonic() >= self._retry_at):
+        if is_wanted or (self._retry_at is not None and self.clock.monotonic_s() >= self._retry_at):
             self.launch()
 
     def receive(self) -> None:
@@ -166,9 +170,9 @@ class GatewayProcess:
         """Waits for messages, then calls `receive`. Returns false at the deadline."""
         with suppress(BlockingIOError):
             os.eventfd_read(self._wake)
-        is_readable = bool(wait_readable(self, timeout_s=deadline - time.monotonic()))
+        is_readable = bool(wait_readable(self, timeout_s=deadline - self.clock.monotonic_s()))
         self.receive()
-        return is_readable and time.monotonic() < deadline
+        return is_readable and self.clock.monotonic_s() < deadline
 
     def launch(self) -> None:
         """Spawns the process, unless it is running."""
@@ -241,7 +245,7 @@ class GatewayProcess:
         for job in self._jobs.values():
             job.failure = error
         if not isinstance(error, FileNotFoundError | PermissionError):
-            self._retry_at = time.monotonic() + _RETRY_S
+            self._retry_at = self.clock.monotonic_s() + _RETRY_S
             return
         # Retrying cannot help, so refuse connections instead of letting clients hang.
         for listener in filter(None, self._listeners()):

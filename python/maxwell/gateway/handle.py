@@ -13,7 +13,6 @@ from __future__ import annotations
 import shutil
 import socket
 import tempfile
-import time
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -254,11 +253,11 @@ class Gateway:
     def stop(self) -> bool:
         """Cancels the job's calls without blocking; returns whether it is time to `close`."""
         if self._close_by is None:
-            self._close_by = time.monotonic() + _CLOSE_S_MAX
+            self._close_by = self.process.clock.monotonic_s() + _CLOSE_S_MAX
             self._drop_waiting()
             if self.number != NO_JOB:
                 self.process.send(self.number, Close())
-        return not self._held or time.monotonic() >= self._close_by
+        return not self._held or self.process.clock.monotonic_s() >= self._close_by
 
     def close(self, *, may_wait: bool = False) -> list[ModelBill]:
         """Ends the job and returns per-model bills.
@@ -401,7 +400,7 @@ class Gateway:
         for request in list(self._waiting.values()):
             if self._owner.holds(request):
                 if request.mode == "final":
-                    self._waiting_since_ns.setdefault(request.id, time.monotonic_ns())
+                    self._waiting_since_ns.setdefault(request.id, self.process.clock.monotonic_ns())
                 else:  # The call asks again, with a tighter bound.
                     del self._waiting[request.id]
                     self._waiting_since_ns.pop(request.id, None)
@@ -421,11 +420,11 @@ class Gateway:
                     funds = purse.reserve(_scaled_down(request, purse), least=request.least)
             if must_wait and request.mode != "immediate":
                 blocked.add(request.purse)
-                self._waiting_since_ns.setdefault(request.id, time.monotonic_ns())
+                self._waiting_since_ns.setdefault(request.id, self.process.clock.monotonic_ns())
                 continue
             del self._waiting[request.id]
             since_ns = self._waiting_since_ns.pop(request.id, None)
-            delay_ns = 0 if since_ns is None else time.monotonic_ns() - since_ns
+            delay_ns = 0 if since_ns is None else self.process.clock.monotonic_ns() - since_ns
             left = _available(purse)
             if purse is not None and funds is not None:
                 self._held[request.id] = _InFlightCall(request.purse, purse, funds, request.call)

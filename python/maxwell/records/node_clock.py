@@ -10,7 +10,6 @@ step, even one that happened while the daemon was stopped. This module derives t
 
 from __future__ import annotations
 
-import time
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +18,7 @@ import msgspec
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from maxwell.util.clock import Clock
 
 STEP_NS_MIN: Final = NS_PER_S
 """Smaller changes are ignored until they add up to this. NTP's slewing moves both clocks alike."""
@@ -60,38 +59,27 @@ class ClockState(msgspec.Struct):
         return cls([Period(0, unix_ns, 0)])
 
 
-def _boot_ns() -> int:
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-
-
 class NodeClock:
     """Provides steady time, the date and ages. Not thread-safe.
 
     Args:
+        source: the machine's clocks.
         state: the state of an earlier run, which this clock updates in place.
-        machine: identifies the current boot clock.
-        wall: the system clock.
-        boot: the boot clock.
     """
 
-    def __init__(
-        self,
-        state: ClockState | None = None,
-        machine: str = "",
-        *,
-        wall: Callable[[], int] = time.time_ns,
-        boot: Callable[[], int] = _boot_ns,
-    ) -> None:
-        self._wall, self._boot = wall, boot
-        self.state: Final = state or ClockState.at(wall())
+    def __init__(self, source: Clock, state: ClockState | None = None) -> None:
+        self.source: Final = source
+        self.state: Final = state or ClockState.at(source.wall_ns())
+        machine = source.boot_clock_id()
         is_same_boot = machine and machine == self.state.machine
         if not is_same_boot or self.steady_ns() < self.state.periods[-1].end_ns:
             self._resume_after_reboot(machine)
+        self._timestamp_offset_ns = self.state.date_offset_ns
 
     def _resume_after_reboot(self, machine: str) -> None:
         """Takes the downtime from the system clock, which is the only witness of it."""
         state, last = self.state, self.state.periods[-1]
-        state.machine, state.boot_offset_ns = machine, last.end_ns - self._boot()
+        state.machine, state.boot_offset_ns = machine, last.end_ns - self.source.boot_ns()
         offset_ns = self._observe().offset_ns
         # The reboot may have kept or undone a step that the date had not followed yet.
         downtimes = (offset_ns - last.offset_ns, offset_ns - state.date_offset_ns)
@@ -101,7 +89,7 @@ class NodeClock:
 
     def steady_ns(self) -> int:
         """Returns steady time, which is meaningful only on this node."""
-        return self._boot() + self.state.boot_offset_ns
+        return self.source.boot_ns() + self.state.boot_offset_ns
 
     def now_ns(self) -> int:
         """Returns the date as Unix time. It jumps only in `settle`."""
@@ -110,6 +98,15 @@ class NodeClock:
     def now_s(self) -> float:
         """Returns the date in seconds."""
         return self.now_ns() / NS_PER_S
+
+    def timestamp_ns(self) -> int:
+        """Returns the date, but keeps advancing from the last result if the date is set back."""
+        self._timestamp_offset_ns = max(self._timestamp_offset_ns, self.state.date_offset_ns)
+        return self.steady_ns() + self._timestamp_offset_ns
+
+    def advance_timestamps(self, unix_ns: int) -> None:
+        """Makes `timestamp_ns` return at least `unix_ns`."""
+        self._timestamp_offset_ns = max(self._timestamp_offset_ns, unix_ns - self.steady_ns())
 
     def pending_step_s(self) -> int:
         """Returns how far the system clock is ahead of the date; negative if it is behind."""
@@ -146,9 +143,9 @@ class NodeClock:
     def _observe(self) -> Period:
         """Reads the system clock, records any step, and returns the current period."""
         periods = self.state.periods
-        before_ns, wall_ns, now_ns = self.steady_ns(), self._wall(), self.steady_ns()
+        before_ns, wall_ns, now_ns = self.steady_ns(), self.source.wall_ns(), self.steady_ns()
         while now_ns - before_ns > STEP_NS_MIN // 10:  # A pause between reads looks like a step.
-            before_ns, wall_ns, now_ns = now_ns, self._wall(), self.steady_ns()
+            before_ns, wall_ns, now_ns = now_ns, self.source.wall_ns(), self.steady_ns()
         last = periods[-1]
         if abs(wall_ns - now_ns - last.offset_ns) >= STEP_NS_MIN:
             if len(periods) >= PERIODS_MAX:

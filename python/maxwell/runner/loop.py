@@ -19,6 +19,7 @@ from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.engine.core.process_state import CELLS_LOST, RUN_TIMEOUT, ExitStatus
 from maxwell.runner.fleet_record import finish_fleet
 from maxwell.units import NS_PER_S
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -57,7 +58,7 @@ class FleetRunner:
         self._journal = journal
         self._resolvers = resolvers
         self._streams = streams
-        self._clock = RunClock(is_virtual=fleet.node.deterministic)
+        self._clock = RunClock(SYSTEM_CLOCK, is_virtual=fleet.node.deterministic)
         self._engine: AuctionEngine | None = None
         self._stop: ExitStatus | None = None
         self._interrupted = False

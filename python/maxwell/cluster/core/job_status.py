@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import AttemptCost, JobRow
     from maxwell.records.states import ProcessState
+    from maxwell.util.clock import Clock
 
 _process: Final = msgspec.json.Decoder(api.Process)
 _encode: Final = msgspec.json.Encoder().encode
@@ -109,7 +110,7 @@ def attempt_history(row: JobRow) -> AttemptHistory:
     return AttemptHistory(failures=row.failures, pids=pids)
 
 
-def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
+def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Process:
     """Converts a job's stored cluster state to an API process status."""
     node = row.node or msgspec.UNSET
     if (ended := _exit_record(row.ending)) is not None:
@@ -136,7 +137,7 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         what=str(process.get("module") or " ".join(map(str, argv))),
         quoted=shlex.join(map(str, argv)),
         submitted_at=row.made_at,
-        age_ms=int((datetime.now(UTC) - submitted_at).total_seconds() * 1_000),
+        age_ms=int((clock.utc_now() - submitted_at).total_seconds() * 1_000),
         gpus_awaited=row.gpus if state == "pending" and not row.is_paused else 0,
         balance_credits=row.funds,
         paid_credits=0,

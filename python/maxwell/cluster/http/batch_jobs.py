@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
@@ -17,6 +16,7 @@ from maxwell.config.batches import INDEX_VARIABLE, member_name
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.util.clock import Clock
 
 _BATCH_KEYS: Final = ("count", "parallel", "start_after")
 """Settings that apply to a whole batch instead of each job."""
@@ -62,7 +62,7 @@ class BatchJob:
         self.task: asyncio.Task[None] | None = None
         self.kill_at_ms = 0
 
-    def row(self, share: str) -> JobRow:
+    def row(self, share: str, clock: Clock) -> JobRow:
         """Returns the job's first row, as a plain job that older nodes can run."""
         spec = msgspec.json.decode(self.batch.template.work, type=api.Submission)
         process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
@@ -75,5 +75,5 @@ class BatchJob:
             batch=self.batch.state.name,
             grants=(share,),
             work=msgspec.json.encode(replace(spec, process=process)).decode(),
-            made_at=datetime.now(UTC).isoformat(timespec="seconds"),
+            made_at=clock.utc_text(),
         )

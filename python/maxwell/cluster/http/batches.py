@@ -230,7 +230,7 @@ class BatchSubmitter:
                 self._window.request(batch)
             self._wakeup.set()
         if self._is_over(row):
-            status = with_delivery(process_of(row), row, self._locator.is_up)
+            status = with_delivery(process_of(row, self._member.clock), row, self._locator.is_up)
             self._exit(job, with_cost(status, row.previous_cost))
         elif (
             batch.kill_reason is not None
@@ -306,7 +306,7 @@ class BatchSubmitter:
                 self._exit(job)
                 return
             job.may_exist = True
-            await self._registration.register(job.row(share), is_named=True)
+            await self._registration.register(job.row(share, self._member.clock), is_named=True)
         self._check(job)
 
     async def _fund(self, job: BatchJob) -> str:

@@ -267,7 +267,9 @@ class ClusterHandlers(LocalHandlers):
             if found is None or found.id != row.id:
                 # The exit was missed, so report neither success nor the result of another job.
                 reason = "its record was replaced before this node saw how it ended"
-                yield encode(replace(with_node_down(process_of(row)), reason=reason))
+                yield encode(
+                    replace(with_node_down(process_of(row, self._member.clock)), reason=reason)
+                )
                 return
             ending = self._lister.status_of(found)
             yield encode(ending if found.state == "ended" else with_node_down(ending))
@@ -300,7 +302,7 @@ class ClusterHandlers(LocalHandlers):
         elif is_lost or row.state in ("waiting", "reserved"):
             text = describe_status(row, is_lost=is_lost)
         elif row.vm is not None and not row.pid:  # It ended between two attempts.
-            status = process_of(row)
+            status = process_of(row, self._member.clock)
             text = f"{row.name} was {status.outcome}: {status.reason or 'its node failed'}\n"
         else:
             return await self._locator.forward(row.node, request)

@@ -65,7 +65,7 @@ class JobKiller:
         if current is None or current.id != row.id:
             current = replace(row, state="ended")
         if current.state == "ended":
-            return json_response(process_of(current))
+            return json_response(process_of(current, self._member.clock))
         return await self.kill(current, reason)
 
     async def kill(self, row: JobRow, reason: str) -> Response:
@@ -101,7 +101,7 @@ class JobKiller:
         reconciler, member = self._member.reconciler, self._member
         # Readers of the record add the cost of a VM's earlier attempts.
         exit_record = replace(
-            process_of(replace(row, vm=None)),
+            process_of(replace(row, vm=None), member.clock),
             state="dead",
             outcome="killed",
             cause="kill_requested",
@@ -124,7 +124,9 @@ class JobKiller:
             )
             current = reconciler.jobs.get(row.name)
             if current is None or current.id != row.id or current.state == "ended":
-                return json_response(exit_record if current is None else process_of(current))
+                return json_response(
+                    exit_record if current is None else process_of(current, self._member.clock)
+                )
             if current is not row:
                 return await self.kill(current, reason)  # The row changed concurrently.
         raise cluster_timeout_error(f"{row.name!r} was not killed")

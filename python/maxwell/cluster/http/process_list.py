@@ -130,7 +130,9 @@ class ProcessLister:
     def status_of(self, row: JobRow) -> api.Process:
         """Returns a job's status as far as its row tells."""
         return with_delivery(
-            process_of(row, is_lost=self._locator.is_lost(row)), row, self._locator.is_up
+            process_of(row, self._member.clock, is_lost=self._locator.is_lost(row)),
+            row,
+            self._locator.is_up,
         )
 
 

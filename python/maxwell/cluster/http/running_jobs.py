@@ -7,7 +7,6 @@ its jobs run on its home node.
 from __future__ import annotations
 
 import asyncio
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -65,7 +64,7 @@ class RunningJobRouter:
     ) -> ASGIApp:
         node = await self._locate(request, action)
         if isinstance(node, JobRow):
-            return json_response(process_of(node))
+            return json_response(process_of(node, self._member.clock))
         if node == self._member.name:
             return await local_handler(request)
         down = NodeError(
@@ -84,7 +83,7 @@ class RunningJobRouter:
         A job that waits for a node is paused or resumed in its row, which is returned instead.
         """
         name: str = request.path_params["name"]
-        deadline_s = time.monotonic() + START_TIMEOUT_S
+        deadline_s = self._member.clock.monotonic_s() + START_TIMEOUT_S
         while (row := await self._locator.job(request)) is not None:
             if row.state == "ended":
                 raise NodeError(
@@ -98,7 +97,7 @@ class RunningJobRouter:
                 stored := await self._store_pause(name, is_paused=action == "pause")
             ):
                 return stored
-            if time.monotonic() >= deadline_s:
+            if self._member.clock.monotonic_s() >= deadline_s:
                 raise not_ready_error(name)
             await asyncio.sleep(_START_POLL_S)
         pinned = await self._locator.peer_process(name)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -283,7 +282,7 @@ class SubmissionRouter:
             folder_at=carried.path,
             origin=carried.node if directory or (home and carried.path) else "",
             vm=vm,
-            made_at=datetime.now(UTC).isoformat(timespec="seconds"),
+            made_at=self._member.clock.utc_text(),
         )
         if len(msgspec.json.encode([row.work, *carried.excluded])) > SPEC_BYTES_MAX:
             raise ConfigError(

@@ -7,7 +7,7 @@ records the same usage under `hosted:HOME`, which the cluster report omits.
 from __future__ import annotations
 
 import asyncio
-from datetime import UTC, date, datetime
+from datetime import date
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
@@ -45,7 +45,7 @@ class ClusterUsage:
     async def add_reservations(self, request: Request, local: Response) -> Response:
         """Adds this node's name, and the credits reserved for jobs on other nodes."""
         rows = {(row.day, row.account): row for row in _decoder.decode(local.body)}
-        today = datetime.now(UTC).date()
+        today = self._member.clock.utc_now().date()
         day = today.isoformat()
         since, until = (request.query_params.get(key, day) for key in ("since", "until"))
         if date.fromisoformat(since) <= today <= date.fromisoformat(until):

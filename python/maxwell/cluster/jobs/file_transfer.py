@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -153,8 +152,8 @@ class JobFiles:
 
     async def retain(self) -> None:
         """Keeps the files that jobs need on two nodes, and periodically lets the others expire."""
-        member = self._member
-        cleanup_at_s, repair_at_s = time.monotonic() + FIRST_CLEANUP_S, 0.0
+        member, clock = self._member, self._member.clock
+        cleanup_at_s, repair_at_s = clock.monotonic_s() + FIRST_CLEANUP_S, 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             unsettled = member.reconciler.unsettled.values()
@@ -163,16 +162,16 @@ class JobFiles:
             await self._pin(rows)
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
-                cleanup_at_s = time.monotonic() + FIRST_CLEANUP_S
+                cleanup_at_s = clock.monotonic_s() + FIRST_CLEANUP_S
                 continue
-            if time.monotonic() >= cleanup_at_s:
-                cleanup_at_s = time.monotonic() + CLEANUP_S
+            if clock.monotonic_s() >= cleanup_at_s:
+                cleanup_at_s = clock.monotonic_s() + CLEANUP_S
                 needed = {*itertools.chain(*self._pinned.values())}
                 self.replicas.forget_except(needed)
                 await asyncio.to_thread(self._uploads.unpin_except, needed)
                 await asyncio.to_thread(member.directories.expire)
-            if rows and time.monotonic() >= repair_at_s and not await self._repair(rows):
-                repair_at_s = time.monotonic() + REPAIR_RETRY_S
+            if rows and clock.monotonic_s() >= repair_at_s and not await self._repair(rows):
+                repair_at_s = clock.monotonic_s() + REPAIR_RETRY_S
 
     async def _pin(self, rows: list[JobRow]) -> None:
         pinned, new = dict[tuple[str, str], list[str]](), set[str]()

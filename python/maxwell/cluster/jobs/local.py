@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -232,8 +231,8 @@ class LocalJobs:
         }
         if row.id not in self._failing_since_s:
             log(f"failed to start job {row.name}: {error.message}")
-            self._failing_since_s[row.id] = time.monotonic()
-        if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
+            self._failing_since_s[row.id] = self._member.clock.monotonic_s()
+        if self._member.clock.monotonic_s() - self._failing_since_s[row.id] >= START_RETRY_S:
             return False
         available = {node.name for node in self._reconciler.nodes.values() if node.state == "up"}
         tried = {row.node, *row.refused}

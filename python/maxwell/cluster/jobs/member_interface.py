@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.vms.local_vms import LocalVms
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
+    from maxwell.util.clock import Clock
 
 
 class HeldLedgers(Protocol):
@@ -31,6 +32,9 @@ class MemberContext(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def clock(self) -> Clock: ...
 
     @property
     def reconciler(self) -> Reconciler: ...

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant
+    from maxwell.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 1.0
 WRITE_TIMEOUT_S: Final = 10.0
@@ -281,7 +282,7 @@ class RemoteBilling:
             return
         with suppress(MaxwellError):  # The next pass retries this job.
             if self._is_stranded(row):
-                reconciler.amend(name, row.id, _as_lost(row.fence))
+                reconciler.amend(name, row.id, _as_lost(row.fence, self._member.clock))
             elif row.state == "ended":
                 await self.refund([row])
             elif row.id not in self._starting:
@@ -350,12 +351,12 @@ def _without_unused_grants(row: JobRow) -> JobRow:
     return replace(row, grants=()) if row.state == "ended" else row
 
 
-def _as_lost(fence: int) -> Amendment:
+def _as_lost(fence: int, clock: Clock) -> Amendment:
     def change(row: JobRow) -> JobRow:
         if row.fence != fence or row.state not in ("reserved", "running"):
             return row
         # Readers of the record add the cost of a VM's earlier attempts.
-        status = replace(process_of(replace(row, vm=None)), state="dead", outcome="lost")
+        status = replace(process_of(replace(row, vm=None), clock), state="dead", outcome="lost")
         status = replace(status, cause="node_lost", reason=f"node {row.node} was removed")
         return replace(row, state="ended", ending=msgspec.json.encode(status).decode())
 

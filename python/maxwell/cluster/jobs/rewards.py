@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections import deque
 from contextlib import suppress
 from itertools import islice
@@ -190,7 +189,7 @@ class ClusterRewards:
         return True
 
     async def _send(self, source: rpc.ResultLines, request: rpc.VerifyResults) -> rpc.Verdicts:
-        deadline_s = time.monotonic() + RETRY_S
+        deadline_s = self._member.clock.monotonic_s() + RETRY_S
         while True:
             try:
                 if source.home:
@@ -198,7 +197,7 @@ class ClusterRewards:
                     return await self._post(holder, PAY_PATH, request)
                 return await self._pay(request, source.account, source.pid)
             except NodeError:
-                if time.monotonic() > deadline_s or self._engine.ended.is_set():
+                if self._member.clock.monotonic_s() > deadline_s or self._engine.ended.is_set():
                     raise
                 await asyncio.sleep(1)
 

@@ -80,6 +80,7 @@ class RowSync:
             self._on_job,
             on_rollback,
             self.wake,
+            clock=self._member.clock,
             on_expired=reconciler.forget_job,
             on_announcement=partial(on_node, reconciler.on_announcement),
             on_found=on_found,

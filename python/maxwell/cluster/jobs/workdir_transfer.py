@@ -262,7 +262,7 @@ class JobDirectories:
 
     def expire(self) -> None:
         """Deletes undelivered results that are too old or whose space is needed, oldest first."""
-        clock = read_clock(self._root.parent)
+        clock = read_clock(self._root.parent, self._uploads.clock)
         retained = sorted((path.stat().st_mtime, path) for path in self._undelivered.glob("*"))
         for modified_s, path in retained:
             if clock.age_s(modified_s) > RETAIN_DAYS * 86_400 or self._is_disk_low():

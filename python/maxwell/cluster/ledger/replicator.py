@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, Final
@@ -52,9 +51,10 @@ class LedgerReplicator:
         wake: Callable[[], None],
     ) -> None:
         self._reconciler, self._engine, self._now_ms = reconciler, engine, now_ms
+        self._clock = engine.clock
         self._wake_member = wake
         self._holdings = Holdings(reconciler.name, engine)
-        self._takeover = Takeover(reconciler, self._holdings)
+        self._takeover = Takeover(reconciler, self._holdings, self._clock)
         self._wakeup = asyncio.Event()
         self._progress = asyncio.Event()
         self._requested = self._flushed = 0
@@ -155,8 +155,8 @@ class LedgerReplicator:
             await holdings.flush()
             if self._is_verified:
                 self._flushed = requested
-        if time.monotonic() - self._rebalanced_s >= INTERVAL_S:
-            self._rebalanced_s = time.monotonic()
+        if self._clock.monotonic_s() - self._rebalanced_s >= INTERVAL_S:
+            self._rebalanced_s = self._clock.monotonic_s()
             await holdings.store.sweep(SWEEP_CHUNKS)
             await self._takeover.rebalance()
 

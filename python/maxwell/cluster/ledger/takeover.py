@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -14,6 +13,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.ledger.holdings import Holdings
     from maxwell.cluster.ledger.store import Head
+    from maxwell.util.clock import Clock
 
 RESTART_S: Final = 30.0
 """How long a node that shut down keeps its ledgers, so that a restart does not move them."""
@@ -24,7 +24,8 @@ RECHECK_S: Final = 30.0
 class Takeover:
     """Adopts the ledgers of the nodes that this node succeeds, and returns them."""
 
-    def __init__(self, reconciler: Reconciler, holdings: Holdings) -> None:
+    def __init__(self, reconciler: Reconciler, holdings: Holdings, clock: Clock) -> None:
+        self._clock = clock
         self._reconciler = reconciler
         self._holdings = holdings
         self._absent_since_s: dict[str, tuple[int, float]] = {}
@@ -60,7 +61,7 @@ class Takeover:
         down = {home for n in nodes.values() if not n.is_up for home in (n.name, *n.adopted)}
         for home in sorted(down - holdings.held.keys() - {reconciler.name}):
             if (
-                time.monotonic() < self._next_check_s.get(home, 0)
+                self._clock.monotonic_s() < self._next_check_s.get(home, 0)
                 or reconciler.successor_of(home) != reconciler.name
                 or reconciler.holder_of(home) not in (home, reconciler.name)
                 or self._is_back(home)
@@ -68,7 +69,7 @@ class Takeover:
                 continue
             head = await holdings.store.head(home)
             if not head.revision:
-                self._next_check_s[home] = time.monotonic() + RECHECK_S
+                self._next_check_s[home] = self._clock.monotonic_s() + RECHECK_S
             elif self._is_vacant(head, grace_s=RESTART_S) or self._has_forgotten(head, home):
                 await holdings.claim(
                     home, head, is_removed=home in nodes and nodes[home].is_removed
@@ -104,5 +105,5 @@ class Takeover:
         """Returns the time since the holder of an unchanged head was first found absent."""
         seen = self._absent_since_s.get(head.lineage)
         if seen is None or seen[0] != head.revision:
-            seen = self._absent_since_s[head.lineage] = head.revision, time.monotonic()
-        return time.monotonic() - seen[1]
+            seen = self._absent_since_s[head.lineage] = head.revision, self._clock.monotonic_s()
+        return self._clock.monotonic_s() - seen[1]

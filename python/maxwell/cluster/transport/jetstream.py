@@ -6,7 +6,6 @@ import asyncio
 import logging
 import re
 import secrets
-import time
 from collections import deque
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -20,12 +19,15 @@ from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
 from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.errors import NodeError
+from maxwell.units import NS_PER_S
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 
     from maxwell.cluster.core.actions import Announce, WriteJob, WriteNode
     from maxwell.cluster.transport.connection import Client
+    from maxwell.util.clock import Clock
 
 BUCKET: Final = "maxwell"
 STREAM: Final = f"KV_{BUCKET}"
@@ -65,6 +67,7 @@ class ClusterStore:
         on_job: called with each job's name, row (None if deleted) and revision.
         on_rollback: called when JetStream has lost acknowledged writes.
         on_synced: called after the initial sync, and whenever the watch restarts.
+        clock: dates the heartbeats.
         on_expired: called with a job's name and last known revision once its key no longer exists.
         on_announcement: called like `on_node`, with each announced row.
         on_found: called like `on_job`, with each row that a scan finds.
@@ -83,6 +86,7 @@ class ClusterStore:
         on_rollback: Callable[[], None] = lambda: None,
         on_synced: Callable[[], None] = lambda: None,
         *,
+        clock: Clock = SYSTEM_CLOCK,
         on_expired: Callable[[str, int], None] = lambda _name, _revision: None,
         on_announcement: Callable[[NodeRow, int], None] | None = None,
         on_found: Callable[[str, JobRow | None, int], None] | None = None,
@@ -99,7 +103,7 @@ class ClusterStore:
         self._reads_leader = False
         self._on_expired = on_expired
         self._allows_ttl = False
-        self._client = client
+        self._client, self._clock = client, clock
         self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
         self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
         self._immutable: dict[str, bytes] = {}
@@ -184,7 +188,7 @@ class ClusterStore:
         if not self._client.is_connected:
             return None  # The client would buffer the write and send it when it is stale.
         data = row_versions.encode_row(action.row)
-        sent_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+        sent_s = self._clock.boot_ns() / NS_PER_S
         try:
             revision: int = (await self._js.publish(subject, data, headers=headers)).seq
         except BadRequestError as error:
@@ -220,7 +224,7 @@ class ClusterStore:
         if stored or kind == "node":
             return stored < expected
         # A job's key also disappears when its delete marker expires, but not this soon.
-        since_s = time.clock_gettime(time.CLOCK_BOOTTIME) - DELETE_MARKER_TTL_S
+        since_s = self._clock.boot_ns() / NS_PER_S - DELETE_MARKER_TTL_S
         return any(at_s > since_s and revision < expected for at_s, revision in self._heartbeats)
 
     async def announce(self, action: Announce) -> None:

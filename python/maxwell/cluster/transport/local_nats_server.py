@@ -15,13 +15,13 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.install_hints import extra_command
 from maxwell.util.user_file_io import put_file
 
@@ -143,9 +143,9 @@ class LocalServer:
                 env=child_environment(),
                 process_group=0,
             )
-        deadline = time.monotonic() + STARTUP_TIMEOUT_S
+        deadline = SYSTEM_CLOCK.monotonic_s() + STARTUP_TIMEOUT_S
         while not self._read_ports():
-            if self._process.poll() is not None or time.monotonic() > deadline:
+            if self._process.poll() is not None or SYSTEM_CLOCK.monotonic_s() > deadline:
                 output = (self._directory / "nats.log").read_text("utf-8", "replace").strip()
                 self.kill()
                 raise NodeError(
@@ -153,7 +153,7 @@ class LocalServer:
                     code="MX2030",
                     hint=f"check nats.log in {self._directory}",
                 )
-            time.sleep(_POLL_INTERVAL_S)
+            SYSTEM_CLOCK.sleep(_POLL_INTERVAL_S)
         return self
 
     def _configuration(self) -> str:

@@ -34,6 +34,7 @@ from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import EngineMessage
 from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadError, UploadStore
 from maxwell.errors import ConfigError
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -205,10 +206,12 @@ async def serve(
     `join_cluster` is None for a standalone node.
     """
     link = socket.socket(fileno=setup.link)
-    engine = EngineClient(RpcChannel(link, cast("type[EngineMessage]", EngineMessage)))
+    engine = EngineClient(
+        RpcChannel(link, cast("type[EngineMessage]", EngineMessage)), SYSTEM_CLOCK
+    )
     history = History(engine)
     logs = Path(setup.logs)
-    uploads = UploadStore(logs.with_name(UPLOADS_DIR))
+    uploads = UploadStore(logs.with_name(UPLOADS_DIR), engine.clock)
     uploads.remove_partial()
     membership = None
     if join_cluster is None:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.user_file_io import put_file, read_file
 
 if TYPE_CHECKING:
@@ -184,7 +185,7 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
         .public_key(public)
         .serial_number(x509.random_serial_number())
         # Allow for clock skew. A pinned certificate does not need to expire.
-        .not_valid_before(datetime.now(UTC) - timedelta(days=2))
+        .not_valid_before(SYSTEM_CLOCK.utc_now() - timedelta(days=2))
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
         .add_extension(
             x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from contextlib import suppress
 from itertools import count
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Change, Process
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.rpc.messages import EngineMessage, Operation, Submit
+    from maxwell.util.clock import Clock
 
 FEED_LINES_MAX: Final = 10_000
 """Maximum event backlog; slower subscribers are disconnected."""
@@ -125,6 +125,7 @@ class EngineClient:
     """An RPC client for the engine. Registers `channel` with the running event loop.
 
     Attributes:
+        clock: the node's clock, which the whole API process uses.
         ended: set when the engine disconnects.
         on_change: receives every process lifecycle event.
         on_checkpoint: receives the usage that the cluster must store.
@@ -139,11 +140,12 @@ class EngineClient:
     on_ledger_change: Callable[[LedgerChanged], None] | None = None
     replication: Callable[[Operation], AbstractAsyncContextManager[None]] | None = None
 
-    def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
+    def __init__(self, channel: RpcChannel[EngineMessage], clock: Clock) -> None:
+        self.clock: Final = clock
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         # The engine may still answer a previous API process, so never reuse its request IDs.
-        self._request_ids = count(time.monotonic_ns())
+        self._request_ids = count(clock.monotonic_ns())
         self._callbacks: dict[int, Callable[[Result], None]] = {}
         self._waiting: set[asyncio.Future[Result]] = set()
         self._watches: dict[int, set[ProcessWatch]] = {}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
@@ -59,13 +58,13 @@ class JobAccess:
         Raises:
             MaxwellError: as for `authorize`, or MX2005 if the job is paused or does not start.
         """
-        deadline_s, delay_s = time.monotonic() + START_TIMEOUT_S, _RETRY_MIN_S
+        deadline_s, delay_s = self._engine.clock.monotonic_s() + START_TIMEOUT_S, _RETRY_MIN_S
         while True:
             found = await self._find(name, feature)
             _require_unpaused(found.process, name)
             if found.path and (connected := _try_connect(found.path)) is not None:
                 break
-            if time.monotonic() >= deadline_s:
+            if self._engine.clock.monotonic_s() >= deadline_s:
                 raise not_ready_error(name)
             await asyncio.sleep(delay_s)
             delay_s = min(2 * delay_s, _RETRY_MAX_S)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
@@ -32,7 +31,7 @@ class History:
                 node = (await self._engine.request(GetNode(), NodeInfo)).node
             except NodeError:
                 return
-            at_ms = time.time_ns() // 1_000_000
+            at_ms = self._engine.clock.wall_ns() // 1_000_000
             moment = Moment(at_ms=at_ms, price_ppm=node.price_ppm, power_mw=node.power_mw)
             self.samples.append(moment)
             await asyncio.sleep(SAMPLE_INTERVAL_S)

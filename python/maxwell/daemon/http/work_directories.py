@@ -34,7 +34,9 @@ class WorkDirectoryService:
     def __init__(self, engine: EngineClient, uploads: UploadStore) -> None:
         self._engine = engine
         self._uploads = uploads
-        self._directories = WorkDirectories(uploads.directory.with_name(WORK_DIRECTORIES_DIR))
+        self._directories = WorkDirectories(
+            uploads.directory.with_name(WORK_DIRECTORIES_DIR), uploads.clock
+        )
         self._extracting = asyncio.Lock()
         self._downloading: set[str] = set()
 

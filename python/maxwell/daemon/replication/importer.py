@@ -7,7 +7,7 @@ balances by itself. Adopted accounts receive no share of this node's income.
 from __future__ import annotations
 
 from copy import deepcopy
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -90,13 +90,14 @@ class LedgerImporter:
         self, home: str, base: Replica, ours: Replica, theirs: Replica, *, source: str
     ) -> None:
         """Continues their portable batches, and reports the pinned work of `source` as lost."""
+        now = self._engine.clock.source.utc_now()
         results = theirs.results | {
-            name: _lost(job, source) for name, job in _pinned(theirs).items()
+            name: _lost(job, source, now) for name, job in _pinned(theirs, now).items()
         }
         # This node knows what became of its own pinned work.
         known = {
             (job.name, job.submitted_at)
-            for job in (*_pinned(base).values(), *base.results.values())
+            for job in (*_pinned(base, now).values(), *base.results.values())
         }
         for name, status in results.items():
             if (name, status.submitted_at) not in known and not self._is_superseded(status):
@@ -139,9 +140,9 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
     return usage_key(day, local_name(account, home)), row
 
 
-def _pinned(replica: Replica) -> dict[str, Process]:
+def _pinned(replica: Replica, now: datetime) -> dict[str, Process]:
     return replica.pinned | {
-        name: batch_status(0, template, _abandoned(replica.cursors[name]))
+        name: batch_status(0, template, _abandoned(replica.cursors[name]), now.timestamp())
         for name, template in replica.batches.items()
         if not template.cluster_job
     }
@@ -156,8 +157,8 @@ def _abandoned(cursor: BatchCursor) -> BatchCursor:
     return cursor
 
 
-def _lost(status: Process, node: str) -> Process:
-    age = datetime.now(UTC) - datetime.fromisoformat(status.submitted_at)
+def _lost(status: Process, node: str, now: datetime) -> Process:
+    age = now - datetime.fromisoformat(status.submitted_at)
     return replace(
         status,
         state="dead",

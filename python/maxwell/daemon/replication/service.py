@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -72,6 +71,7 @@ class LedgerService:
         publish: Callable[[rpc.LedgerChanged], None],
     ) -> None:
         self._engine, self._persistent, self._grants = engine, persistent, payers.grants
+        self._clock = engine.clock.source
         self._batches, self._processes = batches, processes
         self._kill, self._publish = kill, publish
         self._exporter = LedgerExporter(engine, persistent, usage, self._on_change)
@@ -98,7 +98,9 @@ class LedgerService:
 
     def is_moving(self, home: str) -> bool:
         """Returns whether a ledger's move waits for jobs to exit, so that none may replace them."""
-        return home in self._moving_until_s and time.monotonic() < self._moving_until_s[home]
+        return (
+            home in self._moving_until_s and self._clock.monotonic_s() < self._moving_until_s[home]
+        )
 
     def check_can_pay(self, processes: Iterable[ProcessConfig]) -> None:
         """Raises `NodeError` (MX2030) if a new process would delay the move of a ledger."""
@@ -129,14 +131,14 @@ class LedgerService:
         """Limits spending from the ledgers that another node may have taken over."""
         if not self._is_member:
             return
-        now_s, lease = time.monotonic(), self.lease
+        now_s, lease = self._clock.monotonic_s(), self.lease
         if now_s - self._guarded_s < GUARD_INTERVAL_S:
             return
         offline = {home for home, holding in self._holdings.items() if holding.term}
         if (
             lease is not None
             and lease.epoch == self._confirmed.epoch
-            and time.clock_gettime(time.CLOCK_BOOTTIME) * 1_000 < lease.until_ms
+            and self._clock.boot_ns() // 1_000_000 < lease.until_ms
             and now_s - (self._exported_s or self._changed_s or now_s) < STALL_S
         ):
             offline.difference_update(self._confirmed.homes)
@@ -175,7 +177,7 @@ class LedgerService:
 
     def _on_change(self) -> None:
         if self._changed_s is None:
-            self._changed_s = time.monotonic()
+            self._changed_s = self._clock.monotonic_s()
             self._publish(rpc.LedgerChanged())
 
     def _hold(self, home: str, holding: Holding) -> None:
@@ -209,7 +211,7 @@ class LedgerService:
         merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
         # Their jobs' unspent balances cover the overdraft.
         if self._stop_jobs(lambda account: root_of(account) in overdrawn, _SPENT):
-            self._moving_until_s[home] = time.monotonic() + MOVE_S
+            self._moving_until_s[home] = self._clock.monotonic_s() + MOVE_S
             return
         self._moving_until_s.pop(home, None)
         self._importer.apply(home, ours, merged)
@@ -232,7 +234,7 @@ class LedgerService:
         if self._stop_jobs(is_paid_by_home, _MOVED) or any(
             is_paid_by_home(job.account) for job in self._processes()
         ):
-            self._moving_until_s[home] = time.monotonic() + MOVE_S
+            self._moving_until_s[home] = self._clock.monotonic_s() + MOVE_S
             return {}
         self._moving_until_s.pop(home, None)
         rows = self._snapshot(home)

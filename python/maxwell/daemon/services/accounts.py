@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -41,7 +40,7 @@ class AccountManager:
         self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
         self._last_used_s: dict[str, float] = {}
         """Last-use time of each account that a submission created."""
-        self._checked_s = time.monotonic()
+        self._checked_s = self._engine.clock.source.monotonic_s()
         self._free_numbers: list[int] = []
         """Numeric IDs of closed accounts, reused because workers retain state for every ID."""
         for name, row in self._rows.load().items():
@@ -77,7 +76,7 @@ class AccountManager:
             self._shares[name] = row.share_ppm
             self._shares[DEFAULT_ACCOUNT] -= row.share_ppm
             if row.is_brought:
-                self._last_used_s[name] = time.monotonic()
+                self._last_used_s[name] = self._engine.clock.source.monotonic_s()
         self._rows[name] = row
         self._engine.economy.adopt_account(name, row.number)
         self._engine.economy.set_shares(self._shares)
@@ -180,7 +179,7 @@ class AccountManager:
             row = AccountRow(number, account.income_share_ppm, from_submission)
             self._rows[account.name] = row
             if from_submission:
-                self._last_used_s[account.name] = time.monotonic()
+                self._last_used_s[account.name] = self._engine.clock.source.monotonic_s()
             economy.ledger.move(DEFAULT_ACCOUNT, account.name, account.funds_uj)
             self._shares[account.name] = account.income_share_ppm
             if account.daily_spend_max_microusd is not None:
@@ -217,7 +216,7 @@ class AccountManager:
         Checks at most once a minute. `processes` lists all running, pending and compiling
         processes.
         """
-        now_s = time.monotonic()
+        now_s = self._engine.clock.source.monotonic_s()
         if now_s - self._checked_s < CHECK_INTERVAL_S:
             return
         self._checked_s = now_s

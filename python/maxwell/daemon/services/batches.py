@@ -7,7 +7,6 @@ the whole batch like a process. The jobs of a portable batch in a cluster get th
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.util.clock import Clock
 
 BATCHES_MAX: Final = 1_000
 """Maximum number of unfinished batches, and the number of finished batches to retain."""
@@ -68,9 +68,8 @@ class _Batch:
     def has_free_slot(self) -> bool:
         return len(self.cursor.active) < (self.config.parallel or 0)
 
-    @property
-    def status(self) -> api.Process:
-        return batch_status(self.number, self.template, self.cursor)
+    def status(self, clock: Clock) -> api.Process:
+        return batch_status(self.number, self.template, self.cursor, clock.wall_s())
 
 
 class BatchManager:
@@ -100,6 +99,7 @@ class BatchManager:
         kill: Callable[[ProcessEntry, ExitStatus], None],
     ) -> None:
         self._engine = engine
+        self._clock = engine.clock.source
         self._persistent = persistent
         self._sponsors = sponsors
         self._send = publish
@@ -143,12 +143,12 @@ class BatchManager:
     def statuses(self, *, include_finished: bool) -> list[api.Process]:
         """Returns the status of each batch."""
         finished = list(self.finished.values()) if include_finished else []
-        return finished + [batch.status for batch in self._batches.values()]
+        return finished + [batch.status(self._clock) for batch in self._batches.values()]
 
     def find(self, name: str) -> api.Process | None:
         """Returns the status of an unfinished or retained batch."""
         batch = self._batches.get(name)
-        return self.finished.get(name) if batch is None else batch.status
+        return self.finished.get(name) if batch is None else batch.status(self._clock)
 
     def is_active(self, name: str) -> bool:
         """Returns whether an unfinished batch has this name."""
@@ -192,7 +192,7 @@ class BatchManager:
         template = BatchTemplate(
             replace(config, env=()) if request.cluster_job else config,  # The row has them.
             Path(request.folder),
-            time.time(),
+            self._clock.wall_s(),
             cluster_job=request.cluster_job,
             warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
             fleet_warnings=request.fleet_warnings,
@@ -204,7 +204,7 @@ class BatchManager:
         self._batches[batch.config.name] = batch
         self._persistent.batches[batch.number] = batch.template
         self._save(batch)
-        self._publish("submitted", batch.status)
+        self._publish("submitted", batch.status(self._clock))
 
     def resume(self, name: str, admitted: PreparedWorkload) -> None:
         """Continues a batch from the previous boot once its workload is prepared."""
@@ -241,9 +241,9 @@ class BatchManager:
     def quiesce(self) -> bool:
         """Stops starting jobs, and returns whether shutdown may proceed."""
         if self._quiesce_deadline_s is None:
-            self._quiesce_deadline_s = time.monotonic() + QUIESCE_TIMEOUT_S
+            self._quiesce_deadline_s = self._clock.monotonic_s() + QUIESCE_TIMEOUT_S
         is_busy = bool(self._engine.processes.batch_sizes)
-        return not is_busy or time.monotonic() >= self._quiesce_deadline_s
+        return not is_busy or self._clock.monotonic_s() >= self._quiesce_deadline_s
 
     def _save(self, batch: _Batch) -> None:
         """Stages a batch's cursor, or its final status if no jobs remain."""
@@ -252,7 +252,7 @@ class BatchManager:
                 self._unsynced[batch.number] = batch
             self._persistent.batch_cursors[batch.number] = batch.cursor
         else:
-            self._finish(batch, batch.status)
+            self._finish(batch, batch.status(self._clock))
 
     def _finish(self, batch: _Batch, status: api.Process) -> None:
         self._remove(batch)
@@ -305,7 +305,7 @@ class BatchManager:
         if batch is None:
             self.forget(status.name)
             self._retain(replace(status, pid=self._engine.processes.new_pid()))
-        elif (batch.config.account, batch.status.submitted_at) == (
+        elif (batch.config.account, batch.status(self._clock).submitted_at) == (
             status.account,
             status.submitted_at,
         ):
@@ -316,7 +316,9 @@ class BatchManager:
         self.forget(name)
         if (batch := self._batches.get(name)) is not None:
             self._remove(batch)
-            status = replace(batch.status, state="dead", outcome="lost", cause="node_lost")
+            status = replace(
+                batch.status(self._clock), state="dead", outcome="lost", cause="node_lost"
+            )
             self._publish("ended", replace(status, reason="another node has taken it over"))
 
     # Starting jobs.
@@ -349,7 +351,7 @@ class BatchManager:
             self._save(batch)
             return False
         delay_s = config.start_after_ns / NS_PER_S
-        return not delay_s or time.time() >= batch.template.submitted_s + delay_s
+        return not delay_s or self._clock.wall_s() >= batch.template.submitted_s + delay_s
 
     def _take_index(self, batch: _Batch) -> None:
         batch.cursor.last_index += 1

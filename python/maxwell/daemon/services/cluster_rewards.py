@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -140,10 +139,12 @@ class ClusterRewardService:
         key, state = self._job_state(request)
         if state.verified[0] != request.batch:
             resolver = self._rewards[request.reward].resolver
-            deadline_s = time.monotonic() + VERIFY_BUDGET_S
+            deadline_s = self._engine.clock.source.monotonic_s() + VERIFY_BUDGET_S
             consumed = results = bits_q32 = 0
             for stream, line in request.lines:
-                if results >= request.limit or (consumed and time.monotonic() > deadline_s):
+                if results >= request.limit or (
+                    consumed and self._engine.clock.source.monotonic_s() > deadline_s
+                ):
                     break
                 consumed += 1
                 if stream in resolver.streams and (verdict := resolver.judge(key, line)).accepted:
@@ -225,7 +226,7 @@ class ClusterRewardService:
         # The key is negative, so it cannot collide with a local process ID.
         key = -1 - int.from_bytes(hashlib.sha256(request.job.encode()).digest()[:7])
         state = self._jobs[key] = self._table[key] = self._jobs.pop(key, None) or _JobState()
-        state.used_s = time.time()
+        state.used_s = self._engine.clock.source.wall_s()
         if len(self._jobs) > JOBS_MAX:
             oldest = next(iter(self._jobs))
             del self._jobs[oldest], self._table[oldest]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import secrets
 import shutil
-import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -189,7 +188,7 @@ class FleetResources:
         deadline_ns = question.options.deadline_ns
         if deadline_ns is None:
             return question
-        age_ns = max(0, int((time.time() - opened_s) * NS_PER_S))
+        age_ns = max(0, int((self._engine.clock.source.wall_s() - opened_s) * NS_PER_S))
         due_ns = max(0, self._engine.clock.elapsed_ns + deadline_ns - age_ns)
         return replace(question, options=replace(question.options, deadline_ns=due_ns))
 

@@ -8,7 +8,6 @@ is refunded to the payer.
 
 from __future__ import annotations
 
-import time
 from collections import Counter, OrderedDict
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -492,11 +491,11 @@ class GrantManager:
 
     def poll(self) -> None:
         """Closes expired grants, at most once every `EXPIRY_INTERVAL_S` seconds."""
-        if self._active and time.monotonic() - self._checked_s >= EXPIRY_INTERVAL_S:
+        if self._active and self._clock.source.monotonic_s() - self._checked_s >= EXPIRY_INTERVAL_S:
             self._expire()
 
     def _expire(self) -> None:
-        self._checked_s = time.monotonic()
+        self._checked_s = self._clock.source.monotonic_s()
         now_s, grants = self._now_s, self._ledger.grants
         expired = [
             (entry, why)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.messages import RpcRequest
     from maxwell.daemon.storage.audit_log import AuditLog
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.util.clock import Clock
 
 _LOG: Final = logging.getLogger("maxwell")
 
@@ -34,6 +34,7 @@ class DaemonJournal(Journal):
     Args:
         directory: the log directory.
         channel: the channel to the API process.
+        clock: dates the model calls.
         on_measure: called if startup has to wait for calibration.
         records: the audit log; None discards events and receipts.
         retention: retention policy for the logs of exited processes.
@@ -47,6 +48,7 @@ class DaemonJournal(Journal):
         self,
         directory: Path,
         channel: RpcChannel[RpcRequest],
+        clock: Clock,
         *,
         on_measure: Callable[[], None] | None = None,
         records: AuditLog | None = None,
@@ -60,6 +62,7 @@ class DaemonJournal(Journal):
         self.vm_progress = ""
         self.on_progress = self._log_progress
         self._channel = channel
+        self._clock = clock
         self._process_table: ProcessTable | None = None
         if records is not None:
             records.set_warning_handler(lambda text: self.warn(0, text))
@@ -81,7 +84,7 @@ class DaemonJournal(Journal):
         if entry is None:
             return
         call = call_of_event(fields)
-        call = replace(call, started_unix_ns=call.started_unix_ns or time.time_ns())
+        call = replace(call, started_unix_ns=call.started_unix_ns or self._clock.wall_ns())
         length = self.calls.write(entry.number, STDOUT, encode_step(entry.number, call))
         if length is None:
             self.warn(t_ns, f"{process}: {self.calls.write_errors[entry.number]}")

@@ -7,8 +7,6 @@ Most requests are handled immediately; submissions wait for compilation
 from __future__ import annotations
 
 import os
-import time
-from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -152,13 +150,14 @@ class RequestDispatcher:
         catalog: ResourceCatalog,
     ) -> None:
         self._engine = engine
+        self._clock = engine.clock.source
         self._journal = journal
         self._channel = channel
         self.storage_error: MaxwellError | None = None
         self._state = state
         self._persistent = persistent
         self._metrics = metrics
-        self._started_at = _now_text()
+        self._started_at = self._clock.utc_text()
         self._exited = ExitHistory(persistent, (journal.logs, journal.calls), journal.retention)
         engine.start_gate.is_enabled = True
         engine.pauses.on_change = self._publish_event
@@ -342,8 +341,8 @@ class RequestDispatcher:
         self._accounts.close_unused(self.processes)
         self._metrics.sample()
         interval_s = max(SAMPLE_INTERVAL_S, len(self._engine.processes.current) / SAMPLED_PER_S_MAX)
-        if self._has_subscribers and time.monotonic() - self._sampled_s >= interval_s:
-            self._sampled_s = time.monotonic()
+        if self._has_subscribers and self._clock.monotonic_s() - self._sampled_s >= interval_s:
+            self._sampled_s = self._clock.monotonic_s()
             batches = self.batches.statuses(include_finished=False)
             processes = with_batch_totals(self._active_statuses() + batches)
             self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
@@ -756,7 +755,3 @@ def _uncommitted_error(error: MaxwellError) -> messages.ErrorResult:
     """Returns the error for a request that was applied in memory but not committed."""
     text = f"{error.message}; the request will take effect once the database is writable"
     return messages.ErrorResult(error.code, text, error.hint)
-
-
-def _now_text() -> str:
-    return datetime.now(UTC).isoformat(timespec="seconds")

@@ -6,7 +6,6 @@ node's configuration file have the prefix `node:`, which submissions cannot use.
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -45,6 +44,7 @@ class SponsorManager:
         self, economy: Economy, persistent: PersistentState, resources: FleetResources
     ) -> None:
         self._economy = economy
+        self._clock = persistent.clock.source
         self._resources = resources
         self._rows = persistent.sponsors
         self._results = persistent.results
@@ -117,7 +117,7 @@ class SponsorManager:
         """
         for sponsor in work.sponsors:
             rows = [
-                RewardRow(offer.reward, offer.options, Path(work.folder), time.time())
+                RewardRow(offer.reward, offer.options, Path(work.folder), self._clock.wall_s())
                 for offer in work.offers
                 if offer.reward.sponsor == sponsor.name
             ]

@@ -7,7 +7,6 @@ previous boot take the same path, without a waiting client.
 from __future__ import annotations
 
 import shutil
-import time
 from collections import OrderedDict
 from functools import partial
 from pathlib import Path
@@ -158,7 +157,7 @@ class SubmissionManager:
         self._recovered, self._previous_pids = dict(waiting), previous_pids
         # Suspended VMs take back their balances before other jobs draw on the same accounts.
         for number, row in sorted(waiting.items(), key=lambda item: not item[1].continuation):
-            wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
+            wait_ns = max(0, int((row.due_s - self._engine.clock.source.wall_s()) * 1e9))
             config = replace(row.config, start_after_ns=wait_ns)
             request = messages.Submit(
                 id="",

@@ -33,7 +33,6 @@ from maxwell.records.segments import (
     list_segments,
     prune_segments,
 )
-from maxwell.records.wall_clock import MonotonicWallClock
 from maxwell.units import NS_PER_S
 from maxwell.version import __version__
 
@@ -111,8 +110,7 @@ class AuditLog(Accounting):
             self._pending_warnings += [] if warning is None else [warning]
         self._directory = directory
         self._retention = keep or RetentionPolicy()
-        self._clock = clock or NodeClock()
-        self._dates = MonotonicWallClock(self._clock.now_ns, self._clock.steady_ns)
+        self._clock = clock or NodeClock(store.clock)
         self._segment_bytes = segment_bytes
         self._backlog_bytes = backlog_bytes
         self._positions = store.table("records", LogPosition)
@@ -141,7 +139,7 @@ class AuditLog(Accounting):
         self._settled_ns = 0
         self._dropped = 0
         """Number of batches dropped since the last successful write."""
-        self._dates.advance_to(position.t_ns)
+        self._clock.advance_timestamps(position.t_ns)
         self._resume(signer.public_key)
 
     def set_warning_handler(self, warn: Callable[[str], None]) -> None:
@@ -160,7 +158,7 @@ class AuditLog(Accounting):
         """Writes an event."""
         if name in OMITTED_EVENTS:
             return
-        line = event_line(name, self._dates.now_ns(), fields).decode()
+        line = event_line(name, self._clock.timestamp_ns(), fields).decode()
         self._batch.lines.append(line)
         self._bytes += len(line)
         self._changed()
@@ -170,11 +168,13 @@ class AuditLog(Accounting):
     def placed(self, entry: ProcessEntry) -> None:
         """Starts a receipt chain for a newly funded process, unless the chain already exists."""
         if not self._book.has_chain(entry.pid):
-            self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
+            self._book.start_chain(
+                entry.pid, identity_of(entry).encoded(), self._clock.timestamp_ns()
+            )
 
     def is_due(self, live_count: int) -> bool:
         length_ns = EPOCH_NS * max(1, -(-live_count // PROCESSES_PER_EPOCH))
-        return self._dates.now_ns() >= self._settled_ns + length_ns
+        return self._clock.timestamp_ns() >= self._settled_ns + length_ns
 
     def epoch(
         self,
@@ -188,7 +188,7 @@ class AuditLog(Accounting):
         del t_ns
         if not self.is_due(len(entries)):
             return
-        self._settled_ns = self._dates.now_ns()
+        self._settled_ns = self._clock.timestamp_ns()
         for entry in entries:
             self._add(entry, slots[entry.pid], ledger, reading, None)
         totals = msgspec.structs.asdict(ledger.totals({}))
@@ -238,7 +238,7 @@ class AuditLog(Accounting):
 
     def turn(self) -> None:
         """Signs pending records if due, and rotates the log files if they are too large or old."""
-        position, now_ns = self._book.position, self._dates.now_ns()
+        position, now_ns = self._book.position, self._clock.timestamp_ns()
         if self._key and now_ns - position.t_ns >= BATCH_NS:
             self._sign()
             if self._outbox.backlog_bytes > self._backlog_bytes or self._outbox.is_removed:
@@ -304,7 +304,7 @@ class AuditLog(Accounting):
 
     def _begin_segment(self, gap: str = "") -> None:
         position, previous = self._book.position, self._book.position.last
-        statement, carried = self._book.open(self._dates.now_ns(), epoch_ns=EPOCH_NS, gap=gap)
+        statement, carried = self._book.open(self._clock.timestamp_ns(), epoch_ns=EPOCH_NS, gap=gap)
         item = encode([statement, carried])
         position.receipts_bytes = position.opening_bytes = len(item)
         self._digest = sha256()
@@ -325,7 +325,7 @@ class AuditLog(Accounting):
 
     def _seal(self, *, interrupted: bool) -> None:
         position, previous = self._book.position, self._book.position.last
-        seal = self._book.seal(self._dates.now_ns(), interrupted=interrupted)
+        seal = self._book.seal(self._clock.timestamp_ns(), interrupted=interrupted)
         self._positions[0] = position
         self._outbox.put(
             LogChunk(
@@ -378,7 +378,7 @@ class AuditLog(Accounting):
         ending: str | None,
         t_ns: int | None = None,
     ) -> None:
-        raw = self._book.add(process, t_ns or self._dates.now_ns(), values, ending=ending)
+        raw = self._book.add(process, t_ns or self._clock.timestamp_ns(), values, ending=ending)
         self._batch.receipts.append(raw)
         self._changed()
 
@@ -409,7 +409,7 @@ class AuditLog(Accounting):
             books=totals,
             gpu_minted=gpu_minted,
         )
-        statement, receipts = self._book.batch(self._dates.now_ns(), batch_state)
+        statement, receipts = self._book.batch(self._clock.timestamp_ns(), batch_state)
         batch.item, batch.receipts = encode([statement, receipts]), []
         position.receipts_bytes += len(batch.item)
         self._positions[0] = position

@@ -8,7 +8,6 @@ silently. `maxwell restore` accepts the rollback explicitly.
 from __future__ import annotations
 
 import tempfile
-import time
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -61,6 +60,7 @@ class RollbackFence:
 
     def __init__(self, directory: Path, store: Store) -> None:
         self._path = directory / FENCE_FILE
+        self._clock = store.clock
         self._rows = store.table(_TABLE, DatabaseVersion)
         rows = self._rows.load()
         self._progress = rows.get(_ROW, DatabaseVersion())
@@ -98,7 +98,7 @@ class RollbackFence:
 
     def sync(self, *, force: bool = False) -> None:
         """Periodically saves the database's version for rollback detection. Call after commits."""
-        now_s = time.monotonic()
+        now_s = self._clock.monotonic_s()
         if self._synced_s and now_s - self._synced_s < FENCE_INTERVAL_S and not force:
             return
         self._synced_s = now_s

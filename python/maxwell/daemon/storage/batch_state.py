@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import time
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -84,7 +83,9 @@ class BatchCursor(msgspec.Struct):
             self.failed_indexes.append(index)
 
 
-def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> Process:
+def batch_status(
+    number: int, template: BatchTemplate, cursor: BatchCursor, wall_s: float
+) -> Process:
     """Returns a batch's status as an API model."""
     config = template.config
     unstarted = config.count - cursor.last_index
@@ -106,7 +107,7 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         what=" ".join(argv),
         quoted=shlex.join(argv),
         submitted_at=submitted_at.isoformat(timespec="seconds"),
-        age_ms=max(0, int((time.time() - template.submitted_s) * 1_000)),
+        age_ms=max(0, int((wall_s - template.submitted_s) * 1_000)),
         balance_credits=0,
         paid_credits=cursor.paid_credits,
         earned_credits=cursor.earned_credits,

@@ -7,7 +7,6 @@ it, and has the balance and the bill so far.
 from __future__ import annotations
 
 import shutil
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -64,7 +63,7 @@ class PausedVm(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def paused_vm_of(entry: ProcessEntry, now_ns: int) -> PausedVm | None:
+def paused_vm_of(entry: ProcessEntry, now_ns: int, wall_s: float) -> PausedVm | None:
     """Returns the checkpoint that a process would continue from after a crash, if any."""
     vm = entry.vm
     if vm is None or vm.checkpoint is None or not entry.awaits_resume or entry.is_attached:
@@ -73,7 +72,7 @@ def paused_vm_of(entry: ProcessEntry, now_ns: int) -> PausedVm | None:
         checkpoint=vm.checkpoint.name,
         backend=vm.backend,
         is_emulated=vm.is_emulated,
-        launched_s=time.time() - (now_ns - (entry.launched_ns or now_ns)) / NS_PER_S,
+        launched_s=wall_s - (now_ns - (entry.launched_ns or now_ns)) / NS_PER_S,
         disk_mtime_ns=_disk_mtime_ns(vm.checkpoint),
     )
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import time
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -20,10 +19,13 @@ import msgspec
 
 from maxwell.api.database_version import DATABASE_VERSION, check_database_version
 from maxwell.errors import NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
+
+    from maxwell.util.clock import Clock
 
 APPLICATION_ID: Final = 0x4D58574C
 """The SQLite application ID of a state database: `MXWL` in ASCII."""
@@ -163,6 +165,7 @@ class Store:
 
     Args:
         path: the database file. The caller must lock its directory.
+        clock: the clock of the node that owns the database.
         migrations: overrides the schema migrations, for tests.
         is_read: whether the database is only read, in which case a daemon may be using it.
         keeps_version: whether to leave an older database unmigrated, so that the release that
@@ -181,11 +184,13 @@ class Store:
         self,
         path: Path,
         *,
+        clock: Clock = SYSTEM_CLOCK,
         migrations: Sequence[Callable[[sqlite3.Connection], None]] = MIGRATIONS,
         is_read: bool = False,
         keeps_version: bool = False,
     ) -> None:
         self.path: Final = path
+        self.clock: Final = clock
         self.stats: Final = CommitStats()
         self._changed: dict[Table[Any, Any], None] = {}
         self.is_binding = False
@@ -319,7 +324,7 @@ class Store:
         """
         if not (changed := self._changed):
             return
-        start_ns = time.monotonic_ns()
+        start_ns = self.clock.monotonic_ns()
         execute = self._connection.execute
         try:
             execute("BEGIN IMMEDIATE")
@@ -338,7 +343,7 @@ class Store:
         for table in changed:
             table.clear_staged()
         self._changed, self.is_binding = {}, False
-        self._record_commit(time.monotonic_ns() - start_ns, rows)
+        self._record_commit(self.clock.monotonic_ns() - start_ns, rows)
         for callback in self._commit_callbacks:
             callback()
 

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, give_to_cluster
 from maxwell.daemon.storage.process_status_views import exited_process
-from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
@@ -111,7 +110,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
         NodeError: MX2008 if the database is unreadable or the ledger does not balance.
     """
     last = persistent.boot_table.load().get(SINGLETON_KEY) or BootRecord()
-    machine = system_boot_id()
+    machine = persistent.store.clock.boot_id()
     slots = meters.read(last.boot) if last.boot and last.machine == machine else None
     leases, rows = persistent.leases.load(), persistent.processes.load()
     ledger = _read_ledger(persistent, leases)

@@ -9,28 +9,21 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-import time
 from contextlib import suppress
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell._native import KernelError, Slots
 from maxwell.engine.core.temp_dirs import SHARED_MEMORY
 from maxwell.engine.drivers.process.crash_records import kill_recorded_commands
+from maxwell.util.clock import SYSTEM_CLOCK
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 ORPHAN_S: Final = 3_600.0
 _PREFIX: Final = "maxwell-node-"
 _OWNER: Final = "node"
 """Name of the file that holds the owning daemon's state directory path."""
-BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
-
-
-def system_boot_id() -> str:
-    """Returns the Linux boot ID, or an empty string if it is unavailable."""
-    try:
-        return BOOT_ID.read_text("ascii").strip()
-    except OSError:
-        return ""
 
 
 class MeterFiles:
@@ -78,7 +71,7 @@ def _sweep(shared: Path) -> None:
     for directory in shared.glob(f"{_PREFIX}{os.getuid()}-*"):
         with suppress(OSError):
             owner = directory / _OWNER
-            is_old = time.time() - owner.stat().st_mtime > ORPHAN_S
+            is_old = SYSTEM_CLOCK.wall_s() - owner.stat().st_mtime > ORPHAN_S
             if is_old and not os.path.exists(owner.read_bytes()):
                 shutil.rmtree(directory)
 

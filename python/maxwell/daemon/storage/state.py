@@ -9,7 +9,6 @@ the last commit is in shared-memory meters, which survive a daemon crash but not
 from __future__ import annotations
 
 import json
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -223,7 +222,7 @@ class PersistentState:
             restarts=entry.restarts,
             attempts=entry.attempts,
             taken_in_s=entry.registered_s,
-            due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
+            due_s=self.store.clock.wall_s() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,
             prior=entry.prior if entry.exit_status is None else entry.usage,
             models=entry.worst_case if entry.exit_status is None else (),
@@ -232,7 +231,7 @@ class PersistentState:
             ports=entry.last_ports,
             is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
             paused_by=entry.paused_by,
-            paused_vm=paused_vm_of(entry, now_ns),
+            paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )
 
     def delete_process(self, entry: ProcessEntry) -> None:
@@ -245,7 +244,7 @@ class PersistentState:
         Raises:
             NodeError: see `Store.commit`.
         """
-        now_s = time.monotonic()
+        now_s = self.store.clock.monotonic_s()
         is_due = self._needs_retry or now_s - self._written_s >= COMMIT_INTERVAL_S
         if not (force or is_due or self._ledger.is_binding or self.store.is_binding):
             return

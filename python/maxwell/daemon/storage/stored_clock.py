@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.daemon.storage.database import Store
-from maxwell.energy.host_paths import HostPaths
 from maxwell.errors import NodeError
 from maxwell.records.node_clock import SETTLE_NS, ClockState, NodeClock
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from maxwell.util.clock import Clock
 
 IDLE_SAVE_NS: Final = 600 * NS_PER_S
 """The most steady time that an idle node forgets when its machine goes down."""
@@ -37,7 +38,7 @@ class StoredClock:
         state = self._table.load().get(0)
         if state is None and written_s:
             state = ClockState.at(int(written_s * NS_PER_S))
-        self.clock: Final = NodeClock(state, HostPaths().boot_clock_id())
+        self.clock: Final = NodeClock(store.clock, state)
         self._saved_ns = 0
         self._pending_s = 0
 
@@ -63,14 +64,14 @@ class StoredClock:
         return step_s
 
 
-def read_clock(state: Path) -> NodeClock:
+def read_clock(state: Path, source: Clock) -> NodeClock:
     """Returns a copy of the clock of a state directory, for another thread or process.
 
     If the database is unreadable, every age is zero, so that nothing expires.
     """
     if not (state / DATABASE_FILE).is_file():
-        return NodeClock()
+        return NodeClock(source)
     with suppress(NodeError), closing(Store(state / DATABASE_FILE, is_read=True)) as store:
         rows = store.table(_TABLE, ClockState).load() if store.has_table(_TABLE) else {}
-        return NodeClock(rows.get(0), HostPaths().boot_clock_id())
-    return NodeClock(ClockState.at(0))
+        return NodeClock(source, rows.get(0))
+    return NodeClock(source, ClockState.at(0))

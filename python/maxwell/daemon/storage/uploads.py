@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.errors import ConfigError
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
 
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from typing import Self
 
     from maxwell.config import ProcessConfig
+    from maxwell.util.clock import Clock
 
 UPLOADS_DIR: Final = "uploads"
 CLUSTER_KEY_FILE: Final = "cluster.key"
@@ -82,9 +84,15 @@ class UploadStore:
     """
 
     def __init__(
-        self, directory: Path, *, file_bytes_max: int = FILE_BYTES_MAX, bytes_max: int = BYTES_MAX
+        self,
+        directory: Path,
+        clock: Clock = SYSTEM_CLOCK,
+        *,
+        file_bytes_max: int = FILE_BYTES_MAX,
+        bytes_max: int = BYTES_MAX,
     ) -> None:
         self.directory: Final = directory
+        self.clock: Final = clock
         self._pins = directory.with_name(f"{directory.name}.pins")
         self._file_bytes_max = file_bytes_max
         self._bytes_max = bytes_max
@@ -330,7 +338,7 @@ class UploadStore:
 
     def _recent(self) -> set[str]:
         """Returns the digests of the files that were requested within `RETENTION_S`."""
-        age_s = read_clock(self.directory.parent).age_s
+        age_s = read_clock(self.directory.parent, self.clock).age_s
         return {d.name for d in self._directories() if age_s(d.stat().st_mtime) <= RETENTION_S}
 
     def _scan(self) -> dict[str, int]:

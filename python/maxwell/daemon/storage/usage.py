@@ -7,7 +7,6 @@ crash recovery counts the remainder exactly once.
 
 from __future__ import annotations
 
-import time
 from datetime import UTC, datetime, timedelta
 from operator import add, neg, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -122,7 +121,7 @@ class UsageTracker:
 
     def sample(self, processes: Iterable[ProcessEntry], *, force: bool = False) -> None:
         """Samples the usage of active processes, if a sample is due or `force` is set."""
-        now_ns = time.monotonic_ns()
+        now_ns = self._clock.source.monotonic_ns()
         if now_ns - self._sampled_ns < SAMPLE_INTERVAL_NS and not force:
             return
         self._sampled_ns = now_ns

@@ -27,6 +27,7 @@ from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import check_archive
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.directory_quota import DIRECTORY_OVERHEAD_BYTES, QUOTA_BYTES, owner_bytes
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.util.archive.directory_walk import TreeEntry
+    from maxwell.util.clock import Clock
 
 WORK_DIRECTORIES_DIR: Final = "workdirs"
 FREE_BYTES_MIN: Final = 256 << 20
@@ -55,8 +57,9 @@ _MANIFEST: Final = "manifest.json"
 class WorkDirectories:
     """The uploaded working directories below `root`, which is created on first use."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, clock: Clock = SYSTEM_CLOCK) -> None:
         self._root = root
+        self._clock = clock
         self._lock = threading.Lock()
 
     def path(self, directory_id: str) -> Path:
@@ -149,7 +152,7 @@ class WorkDirectories:
 
     def sweep(self, in_use: Collection[str]) -> None:
         """Deletes expired directories, and restarts the retention period of those in use."""
-        clock = read_clock(self._root.parent)
+        clock = read_clock(self._root.parent, self._clock)
         for path in self._root.glob("*-*"):
             with suppress(OSError):
                 if path.name in in_use:

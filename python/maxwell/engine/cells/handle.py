@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -24,6 +23,7 @@ from maxwell.engine.core.worker_protocol import (
     Message,
     encode_frame,
 )
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -250,15 +250,15 @@ class Cell:
 
     def wait_without_reaping(self, *, timeout_s: float) -> bool:
         """Waits for the cell to exit without reaping it; returns False on timeout."""
-        deadline = time.monotonic() + timeout_s
-        while time.monotonic() < deadline:
+        deadline = SYSTEM_CLOCK.monotonic_s() + timeout_s
+        while SYSTEM_CLOCK.monotonic_s() < deadline:
             flags = os.WEXITED | os.WNOWAIT | os.WNOHANG
             try:
                 if os.waitid(os.P_PID, self.pid, flags) is not None:
                     return True
             except ChildProcessError:  # The embedding program ignores SIGCHLD.
                 return True
-            time.sleep(0.001)
+            SYSTEM_CLOCK.sleep(0.001)
         return False
 
     def try_restart(self, now_ns: int) -> bool:

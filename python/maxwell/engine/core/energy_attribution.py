@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import NodeConfig
     from maxwell.energy import EnergyModel, EnergySplit, NodeReading
+    from maxwell.engine.core.clock import RunClock
 
 TOLERANCE_NS: Final = 20_000_000
 """Unattributed CPU time tolerated per cell, to cover process startup and exit."""
@@ -63,7 +63,7 @@ class NodeEnergy:
 
     Args:
         model: the energy model used for billing.
-        virtual_ns: returns virtual time in deterministic mode; None for real time.
+        clock: the node's clock.
         learns_idle: whether the idle power was measured and may be revised downward.
         by_hour: whether provenance covers recent hours instead of the whole run.
         read_cpu: returns CPU times; by default, those of this process and all its children.
@@ -73,8 +73,8 @@ class NodeEnergy:
     def __init__(
         self,
         model: EnergyModel,
+        clock: RunClock,
         *,
-        virtual_ns: Callable[[], int] | None = None,
         learns_idle: bool = False,
         by_hour: bool = False,
         read_cpu: Callable[[], CpuTimes] | None = None,
@@ -84,13 +84,13 @@ class NodeEnergy:
         self._cells: list[MeteredCell] = []
         self.gpu_uj = 0
         """The energy billed for GPUs. `split` includes it; `read`, which prices CPUs, does not."""
-        self._virtual_ns = virtual_ns
+        self._is_virtual = clock.is_virtual
         self._cpu = CpuMeter()
         self._charged_uj: Callable[[], int] = int
-        clock = time.monotonic_ns if virtual_ns is None else virtual_ns
-        read = self._cpu if virtual_ns is None else self._virtual_cpu
+        now_ns = (lambda: clock.elapsed_ns) if clock.is_virtual else clock.source.monotonic_ns
+        read = self._virtual_cpu if clock.is_virtual else self._cpu
         self._meter = NodeMeter(
-            model, clock, read_cpu or read, learns_idle=learns_idle, by_hour=by_hour, warn=warn
+            model, now_ns, read_cpu or read, learns_idle=learns_idle, by_hour=by_hour, warn=warn
         )
 
     @property
@@ -149,7 +149,7 @@ class NodeEnergy:
         Context-switch energy that was billed to processes is excluded. Cell overhead is measured in
         wall-clock time and capped at the cell's CPU time outside slices.
         """
-        if self._virtual_ns is not None:
+        if self._is_virtual:
             return 0
         totals: list[CellTotals] = [cell.totals() for cell in self._cells]
         outside_ns = sum(
@@ -171,7 +171,7 @@ class NodeEnergy:
     def split(self, reading: NodeReading, processes_uj: int) -> EnergySplit:
         """Splits a reading into process, idle, system and unattributed energy."""
         system = self.system_uj(reading)
-        if self._virtual_ns is not None:
+        if self._is_virtual:
             # There is no meter in virtual time, so the total is the sum of its parts.
             reading = msgspec.structs.replace(
                 reading, metered_uj=processes_uj + reading.idle_uj + system

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ExitStatus
     from maxwell.records.gpu_bill import GpuBill
+    from maxwell.util.clock import Clock
 
 
 @dataclass
@@ -34,10 +34,10 @@ class GpuCharges:
     def owed_uj(self) -> int:
         return self.bill.energy_uj - self.paid_credits - self.uncollected_uj
 
-    def finish(self) -> bool:
+    def finish(self, clock: Clock) -> bool:
         """Requests the final reading, and returns whether it has been billed."""
         if self.exited_ns is None:
-            self.exited_ns = time.monotonic_ns()
+            self.exited_ns = clock.monotonic_ns()
         return self.is_final
 
     def close(self, credits: int) -> None:

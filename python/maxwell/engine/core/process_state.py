@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -160,7 +159,7 @@ class ProcessEntry:
         self.stdout_bytes = 0
         self.returned_credits = 0
         """Credits refunded at exit: the remaining balance plus undelivered credits."""
-        self.registered_s = time.time()
+        self.registered_s = 0.0
         """Registration time as a Unix timestamp."""
         self.registered_ns = 0
         """Registration time on the node's clock."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-import time
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from maxwell.energy import HostPaths
 from maxwell.engine.kernel.capabilities import may_load_bpf
 from maxwell.engine.kernel.libbpf import library_version
 from maxwell.errors import NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,9 +57,9 @@ def require_support(host: Host, cells: int) -> None:
     Raises:
         NodeError: MX2200 to MX2207 for the first unmet requirement.
     """
-    deadline = time.monotonic() + DETACH_TIMEOUT_S
-    while host.sched_ext_state == "disabling" and time.monotonic() < deadline:
-        time.sleep(0.02)
+    deadline = SYSTEM_CLOCK.monotonic_s() + DETACH_TIMEOUT_S
+    while host.sched_ext_state == "disabling" and SYSTEM_CLOCK.monotonic_s() < deadline:
+        SYSTEM_CLOCK.sleep(0.02)
     for error in unmet_requirements(host, cells):
         message = f"cannot use the kernel scheduler: {error.message}"
         hint = f"{error.hint}; or use --scheduler freezer"

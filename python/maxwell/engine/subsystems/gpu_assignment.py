@@ -7,7 +7,6 @@ cards cannot be overtaken, and the length of the queue costs nothing.
 from __future__ import annotations
 
 import os
-import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
@@ -150,7 +149,7 @@ class GpuAssignment(Subsystem):
         while not self.acquire(entry):
             if is_cancelled():
                 raise ConfigError(f"cancelled while {entry.gpu_wait}")
-            time.sleep(POLL_NS / NS_PER_S)
+            self._engine.clock.source.sleep(POLL_NS / NS_PER_S)
         self._measure(())
 
     def _assign(self, entry: ProcessEntry, cards: dict[str, Card]) -> bool:
@@ -158,7 +157,9 @@ class GpuAssignment(Subsystem):
         free = [uuid for uuid in cards if not (uuid in self._locks or is_locked(uuid))]
         self._measure(free if len(free) >= count else ())
         ready = self._ready(free, count) if len(free) >= count else []
-        uuids = self._locks.acquire(list(cards), ready, count, time.monotonic_ns())
+        uuids = self._locks.acquire(
+            list(cards), ready, count, self._engine.clock.source.monotonic_ns()
+        )
         if not uuids:
             if len(ready) < count <= len(free):
                 entry.gpu_wait = f"waiting for the idle power of {gpus_text(count)} to be measured"
@@ -231,7 +232,7 @@ class GpuAssignment(Subsystem):
             entry.gpus, entry.gpu_locks = entry.gpus if entry.placed else (), ()
         if not self._queue:
             self._measure(())
-            self._locks.end_turn(time.monotonic_ns())
+            self._locks.end_turn(self._engine.clock.source.monotonic_ns())
 
     def close(self) -> None:
         self._locks.close()

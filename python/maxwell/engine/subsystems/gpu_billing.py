@@ -7,7 +7,6 @@ balance between two top-ups. The rest is withdrawn from the balance, or kept fro
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -52,9 +51,9 @@ class _Job(NamedTuple):
     """The withdrawals that the job's cell has yet to confirm."""
 
 
-def _unreadable_status(job: _Job, left_uj: int | None) -> ExitStatus | None:
+def _unreadable_status(job: _Job, left_uj: int | None, now_ns: int) -> ExitStatus | None:
     """Returns the exit status of a job that cannot continue without readings from its cards."""
-    now_ns, is_frozen = time.monotonic_ns(), job.entry.is_paused
+    is_frozen = job.entry.is_paused
     for card in job.cards:
         if card.is_gone(now_ns):
             return ExitStatus("lost", "supervisor_lost", card.reading.gap_message or "")
@@ -151,7 +150,7 @@ class GpuBilling(Subsystem):
         entry, charges, cards, _ = job
         if charges.is_final:
             return
-        now_ns = charges.exited_ns or time.monotonic_ns()
+        now_ns = charges.exited_ns or self._engine.clock.source.monotonic_ns()
         for card in cards:
             card.update(self._monitor.reading(card.reading.uuid), entry.supervisor_pid, now_ns)
             if is_last:  # A cell ended the job, so there is no time for another reading.
@@ -257,9 +256,15 @@ class GpuBilling(Subsystem):
                 + self._power_advice(job)
             )
         elif can_repay:
-            charges.cut_off = _unreadable_status(job, None if room is None else balance + room)
+            charges.cut_off = _unreadable_status(
+                job,
+                None if room is None else balance + room,
+                self._engine.clock.source.monotonic_ns(),
+            )
         else:
-            charges.cut_off = _unreadable_status(job, left)
+            charges.cut_off = _unreadable_status(
+                job, left, self._engine.clock.source.monotonic_ns()
+            )
 
     def _power_advice(self, job: _Job) -> str:
         if self._engine.economy.has_default_cap:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.energy.host_paths import HostPaths
 from maxwell.records.node_clock import ClockState, NodeClock
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ def update_clock(disks: Path) -> NodeClock:
     with suppress(OSError, ValueError, msgspec.MsgspecError):
         if (saved := msgspec.json.decode(path.read_bytes(), type=ClockState)).periods:
             state = saved
-    clock = NodeClock(state, HostPaths().boot_clock_id())
+    clock = NodeClock(SYSTEM_CLOCK, state)
     clock.settle()
     with suppress(OSError):
         put_file(path, msgspec.json.encode(clock.state))

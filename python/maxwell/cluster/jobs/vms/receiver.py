@@ -8,7 +8,6 @@ Nothing is resumed until the source has offered the job to this node in the clus
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -56,7 +55,7 @@ class _Transfer:
     def __init__(self, request: VmTransfer, task: asyncio.Task[None]) -> None:
         self.request: Final = request
         self.task: Final = task
-        self.polled_s = time.monotonic()
+        self.polled_s = 0.0
 
 
 class VmReceiver:
@@ -80,7 +79,7 @@ class VmReceiver:
                 raise NodeError("too many VMs are being received", code="MX2007")
             transfer = _Transfer(request, asyncio.create_task(self._receive(request)))
             self._transfers[request.job_id] = transfer
-        transfer.polled_s = time.monotonic()
+        transfer.polled_s = self._member.clock.monotonic_s()
         await asyncio.wait([transfer.task], timeout=POLL_S)
         if not transfer.task.done() or transfer.task.cancelled():
             return False
@@ -94,7 +93,7 @@ class VmReceiver:
         for job_id, transfer in list(self._transfers.items()):
             row = jobs.get(transfer.request.name)
             has_ended = row is not None and row.id == job_id and row.state == "ended"
-            if has_ended or time.monotonic() - transfer.polled_s > ABANDONED_S:
+            if has_ended or self._member.clock.monotonic_s() - transfer.polled_s > ABANDONED_S:
                 self._cancel(job_id)
         return {transfer.request.checkpoint_id for transfer in self._transfers.values()}
 

@@ -8,7 +8,6 @@ cgroup, so recovery finds that time in one place or the other.
 from __future__ import annotations
 
 import os
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -17,6 +16,7 @@ import msgspec
 from maxwell.engine.core.gap_billing import CpuUsage
 from maxwell.executor.cgroups import KILL_TIMEOUT_S, PREFIX, Cgroup
 from maxwell.executor.usage_file import append_usage
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -71,7 +71,7 @@ def collect_usage(slots: Path) -> dict[int, CpuUsage]:
     Args:
         slots: the crashed daemon's usage counter file.
     """
-    deadline = time.monotonic() + KILL_TIMEOUT_S
+    deadline = SYSTEM_CLOCK.monotonic_s() + KILL_TIMEOUT_S
     usage: dict[int, CpuUsage] = {}
     for path, header, cgroup, cpu_ns in _read_records(slots.parent, f"{slots.name}{_INFIX}*"):
         final_ns = 0

@@ -5,7 +5,6 @@ The driver passes usage reports from the supervisor to the scheduler, and CPU ti
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.engine.core.process_state import RUN_TIMEOUT
@@ -157,8 +156,10 @@ class DirectDriver(CommandDriver):
         engine.clock.read()
         now_ns = engine.clock.elapsed_ns
         if monitor.is_done:
-            while entry.gpu is not None and not entry.gpu.finish():
-                time.sleep(FINAL_READING_POLL_S)  # The closed socket would end `wait` at once.
+            while entry.gpu is not None and not entry.gpu.finish(engine.clock.source):
+                engine.clock.source.sleep(
+                    FINAL_READING_POLL_S
+                )  # The closed socket would end `wait` at once.
                 engine.end_epoch()
             engine.end(entry, monitor.exit_status(), now_ns)
             return

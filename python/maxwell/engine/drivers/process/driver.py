@@ -399,7 +399,11 @@ class ProcessDriver(CommandDriver):
             else:
                 self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
-        if entry.gpu is not None and monitor.returncode is not None and not entry.gpu.finish():
+        if (
+            entry.gpu is not None
+            and monitor.returncode is not None
+            and not entry.gpu.finish(self._engine.clock.source)
+        ):
             tree.is_over = False
             self._settling.add(entry.pid)
             return

@@ -68,8 +68,8 @@ class GatewayManager(Subsystem):
         self.journal = engine.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
-        self.gateway_process = GatewayProcess()
-        self.tracing = CallTracing(engine.warn)
+        self.gateway_process = GatewayProcess(engine.clock.source)
+        self.tracing = CallTracing(engine.clock.source, engine.warn)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""
         self._callers: dict[str, Mapping[str, str]] = {}

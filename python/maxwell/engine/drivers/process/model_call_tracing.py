@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import time
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_spans import Caller, call_span
@@ -16,6 +15,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.model_bill import CallStep
+    from maxwell.util.clock import Clock
 
 WARNING_INTERVAL_NS: Final = 60_000_000_000
 """The shortest time between a node's warnings about lost spans."""
@@ -36,7 +36,8 @@ class CallTracing:
         node: the node's name in spans.
     """
 
-    def __init__(self, warn: Callable[[str], None]) -> None:
+    def __init__(self, clock: Clock, warn: Callable[[str], None]) -> None:
+        self._clock = clock
         self.node = os.uname().nodename
         self._warn = warn
         self._is_on = is_export_on(os.environ)
@@ -52,7 +53,7 @@ class CallTracing:
             self._export = SpanExport(os.environ)
         if step.step != "reserved":
             caller = Caller(entry.name, entry.config.account, self.node, self._trace_id(entry))
-            self._export.add(call_span(caller, step, time.time_ns()))
+            self._export.add(call_span(caller, step, self._clock.wall_ns()))
 
     def report(self, now_ns: int) -> None:
         """Warns about spans that were not exported, unless it did so recently."""

@@ -27,6 +27,7 @@ from maxwell.energy.sources.rapl_zones import expected_zones, find_zones
 from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
 from maxwell.util.address_space import limit_bytes
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -80,7 +81,7 @@ def calibration(
     key = _cache_key(counters=counters)
     cached = None if refresh else load_measurement(KIND, key, Calibration)
     if cached is not None:
-        age_s = time.time() - cached.measured_s
+        age_s = SYSTEM_CLOCK.wall_s() - cached.measured_s
         if -60 <= age_s <= (AGE_DISTURBED_S_MAX if cached.disturbed else AGE_S_MAX):
             return cached
     host = HostPaths()
@@ -92,7 +93,7 @@ def calibration(
             counters and not measured.fitted and bool(find_zones(host))
         )
         measured = msgspec.structs.replace(
-            measured, measured_s=int(time.time()), disturbed=disturbed
+            measured, measured_s=int(SYSTEM_CLOCK.wall_s()), disturbed=disturbed
         )
     if cached is not None and measured.disturbed and _agree(cached, measured):
         # The new result is no better, and other cached values depend on the old one.
@@ -195,14 +196,16 @@ class _LoadMonitor:
 @contextmanager
 def _monitor_load(host: HostPaths) -> Generator[_LoadMonitor]:
     monitor = _LoadMonitor()
-    start = time.monotonic_ns()
+    start = SYSTEM_CLOCK.monotonic_ns()
     # Our own interval encloses the host's, so the cost of reading never counts as foreign load.
     own, before = _own_cpu_ns(), host.busy_ns()
     yield monitor
     after = host.busy_ns()
     if before is not None and after is not None:
         background_ns = after - before - (_own_cpu_ns() - own)
-        monitor.disturbed = background_ns > BACKGROUND_LOAD_MAX * (time.monotonic_ns() - start)
+        monitor.disturbed = background_ns > BACKGROUND_LOAD_MAX * (
+            SYSTEM_CLOCK.monotonic_ns() - start
+        )
 
 
 def _own_cpu_ns() -> int:

@@ -11,7 +11,6 @@ import logging
 import os
 import subprocess
 import sys
-import time
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +21,7 @@ from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.util.address_space import with_limit_hint
 from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -210,7 +210,7 @@ class ModuleCompiler:
         command += ["timed"] if self._timed else ["counted"]
         if self._cache is not None:
             command.append(str(self._cache))
-        started = time.monotonic()
+        started = SYSTEM_CLOCK.monotonic_s()
         try:
             done = subprocess.run(  # noqa: S603 - our own interpreter and module
                 command,
@@ -232,7 +232,7 @@ class ModuleCompiler:
             "%s: %s in %.2f s",
             path.name,
             f"loaded from cache {self._cache}" if info.cached else "compiled",
-            time.monotonic() - started,
+            SYSTEM_CLOCK.monotonic_s() - started,
         )
         _log.debug("%s: %s, digest %s", name, path, artifact.stem)
         return info

@@ -11,13 +11,13 @@ import errno
 import os
 import socket
 import threading
-import time
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Final, TextIO
 
 from maxwell.util import fdio
+from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -121,11 +121,11 @@ class GuestStreams:
         """
         self.close_stdin()
         self._queue.put(None)
-        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = None if timeout_s is None else SYSTEM_CLOCK.monotonic_s() + timeout_s
         writer = self._threads.get("output")
         with suppress(KeyboardInterrupt):
             while writer is not None and writer.is_alive():
-                if deadline is not None and time.monotonic() >= deadline:
+                if deadline is not None and SYSTEM_CLOCK.monotonic_s() >= deadline:
                     break
                 writer.join(0.05)
         for endpoint in (self._stdin_socket, self.relay, self._wakeup_reader, self._wakeup_writer):

@@ -10,11 +10,11 @@ import errno
 import os
 import stat
 import tempfile
-import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from maxwell.records.run_directory import file_name
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.write_back.baseline import Baseline, Fingerprint, read_fingerprint
 from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import NOT_WRITTEN, RECREATED, Report
@@ -115,5 +115,5 @@ def _put(writer: WriteBack, path: str, source: Path, state: Fingerprint) -> None
     elif stat.S_ISLNK(state.mode):
         writer.put_symlink(path, os.readlink(bytes(source)))
     else:
-        mtime_ns = time.time_ns() if state.mtime_ns == UNTOUCHED_NS else state.mtime_ns
+        mtime_ns = SYSTEM_CLOCK.wall_ns() if state.mtime_ns == UNTOUCHED_NS else state.mtime_ns
         writer.copy_file(path, source, state.mode & 0o777, mtime_ns)
