@@ -19,6 +19,7 @@ from maxwell.daemon.storage import work_directories
 from maxwell.daemon.storage.uploads import UploadError
 from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
 from maxwell.errors import ConfigError, NodeError
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.git import COMMIT, shell
 from support.vm_files import read_tree, write_tree
 
@@ -206,7 +207,7 @@ def test_retried_submission_leaves_one_directory(tmp_path):
             accepted.extend(operation.processes)
         return messages.SubmitResult(["job"])
 
-    uploads = SimpleNamespace(directory=tmp_path / "uploads")
+    uploads = SimpleNamespace(clock=SYSTEM_CLOCK, directory=tmp_path / "uploads")
     service = WorkDirectoryService(SimpleNamespace(request=request), uploads)
     process = ProcessConfig(name="job", account="a", funds_uj=1, vm=True, is_tenant=True)
     for _ in range(2):
@@ -250,3 +251,10 @@ def test_ignore_file_becomes_an_option_only_if_it_is_not_uploaded(tmp_path, patt
     with (tmp_path / "upload.tar").open("wb") as out:
         work, _, _ = pack_directory(Submission(process={"vm": True}, folder=str(local)), out)
     assert work.process.get("exclude") == sent
+
+
+def test_upload_is_durable_before_a_job_uses_it(store, tmp_path, monkeypatch):
+    flushed = []
+    monkeypatch.setattr(work_directories, "syncfs", lambda fd: flushed.append(os.listdir(fd)))
+    store.create("owner", write_tar(tmp_path / "upload.tar", entry("input", b"original")))
+    assert flushed == [["input"]]

@@ -57,14 +57,22 @@ class ResultDelivery:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def save(
-        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None
+        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None, *, was_shut_down: bool
     ) -> SavedResults:
-        """Archives an attempt's directory, and copies it to a second node and to a VM's target."""
+        """Archives an attempt's directory, and copies it to a second node and to a VM's target.
+
+        `was_shut_down` tells whether the attempt ended in an orderly shutdown of its node.
+        """
         member = self._member
         baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
-        saved = await asyncio.to_thread(
-            member.directories.save, directory, baseline, requested_patterns(_process(row))
-        )
+        if was_shut_down or not member.directories.is_from_earlier_boot(directory):
+            saved = await asyncio.to_thread(
+                member.directories.save, directory, baseline, requested_patterns(_process(row))
+            )
+        elif checkpoint is None:
+            saved = await asyncio.to_thread(member.directories.set_aside, directory)
+        else:
+            return SavedResults()  # The VM repeats all of its changes when it resumes.
         copies, warnings = [member.name], list(saved.warnings)
         if saved.digest not in ("", row.sent):
             warnings += await self._replicate(row, saved.digest)

@@ -147,6 +147,7 @@ class JobDirectories:
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
+            self._boot_mark(name).symlink_to(self._current_boot())
             if digest == baseline or (deleted := deleted_paths(source)) is None:
                 extract_all(source, directory)
             else:
@@ -184,9 +185,30 @@ class JobDirectories:
         warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
         return PackedDirectory(digest or baseline, report.take() + warnings, error)
 
+    def is_from_earlier_boot(self, name: str) -> bool:
+        """Returns whether the machine may have restarted since a directory was unpacked."""
+        with suppress(OSError):
+            return os.readlink(self._boot_mark(name)) != self._current_boot()
+        return True
+
+    def set_aside(self, name: str) -> PackedDirectory:
+        """Keeps a working directory for the operator, instead of using it as the job's results.
+
+        A power failure can empty files that were only unpacked, which then look like changes.
+        """
+        error = "results not saved: the machine restarted, so the job's files may be incomplete"
+        return PackedDirectory("", [error, *self._retain(self._root / name, what="files")], error)
+
     def remove(self, name: str) -> None:
         """Removes a working directory."""
         remove_tree(self._root / name)
+        remove_tree(self._boot_mark(name))
+
+    def _boot_mark(self, name: str) -> Path:
+        return self._root / f"{name}.boot"
+
+    def _current_boot(self) -> str:
+        return self._uploads.clock.boot_id() or "unknown"
 
     def write_back(
         self,
@@ -291,7 +313,9 @@ class JobDirectories:
                 return "", skipped
             return self._uploads.add_pinned(Path(out.name)), skipped
 
-    def _retain(self, path: Path, target: Path | None = None) -> list[str]:
+    def _retain(
+        self, path: Path, target: Path | None = None, *, what: str = "complete results"
+    ) -> list[str]:
         """Keeps results that could not be delivered, and returns a warning with their location.
 
         Returns an empty list if they cannot be kept, for example because disk space is low.
@@ -302,7 +326,7 @@ class JobDirectories:
                 target = target or Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
                 target.parent.mkdir(mode=0o700, exist_ok=True)
                 (os.rename if path.is_dir() else os.link)(path, target)
-                return [f"the complete results are kept for {RETAIN_DAYS} days in {target}"]
+                return [f"the {what} are kept for {RETAIN_DAYS} days in {target}"]
         return []
 
     def _is_disk_low(self) -> bool:

@@ -29,6 +29,7 @@ from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import check_archive
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.directory_quota import DIRECTORY_OVERHEAD_BYTES, QUOTA_BYTES, owner_bytes
+from maxwell.util.syscalls import syncfs
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
     DELETED,
@@ -178,6 +179,10 @@ class WorkDirectories:
         if exclude:
             manifest[EXCLUDE] = (stat.S_IFDIR, *exclude)
         files.with_name(_MANIFEST).write_text(json.dumps(manifest))
+        if archive is not None:
+            # A file that a power failure had emptied would be downloaded as the job's change.
+            with open_directory(files) as fd:
+                syncfs(fd)
 
 
 def _disk_full_error() -> InsufficientStorage:
