@@ -1,10 +1,11 @@
-"""A job on a failed node is reported as unknown."""
+"""The status that a node derives from a job's row."""
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
-from maxwell.cluster.core.job_status import describe_status, process_of
+from maxwell.cluster.core.job_status import describe_status, listed_row, process_of
 from maxwell.cluster.core.state_schema import JobRow, Restart
 from maxwell.util.clock import SYSTEM_CLOCK
 
@@ -36,3 +37,17 @@ def test_waiting_job_reports_a_missing_reservation(grants: tuple[str, ...]) -> N
     row = JobRow(name="one", id="1", home="a", work="{}", funds=100_000_000, grants=grants)
     note = "waiting for account 'default' on node a to have 100 J"
     assert (note in describe_status(row)) == (not grants)
+
+
+def test_listed_row_has_only_the_start_of_the_command_line() -> None:
+    work = {"process": {"command": ["echo", "x" * 60_000], "env": {"KEY": "secret"}}}
+    made_at = "2026-01-01T00:00:00+00:00"
+    row = JobRow(
+        name="one", id="1", home="a", work=msgspec.json.encode(work).decode(), made_at=made_at
+    )
+    ending = msgspec.json.encode(process_of(row, SYSTEM_CLOCK)).decode()
+    for stored in (row, msgspec.structs.replace(row, ending=ending)):
+        listed = listed_row(stored, 512)
+        assert len(msgspec.json.encode(listed)) < 4_096
+        assert "secret" not in listed.work
+        assert process_of(listed, SYSTEM_CLOCK).abridged(512).what == f"echo {'x' * 504}…"

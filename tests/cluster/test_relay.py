@@ -11,6 +11,7 @@ from maxwell.cluster.transport import relay
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.http.responses import json_response
+from maxwell.errors import MaxwellError
 from support.program import HANG_S
 
 
@@ -73,6 +74,21 @@ def test_peer_waits_for_a_stalled_reader_until_it_leaves(
             await pings.unsubscribe()
             await chunks.aclose()
             await asyncio.wait_for(ended.wait(), HANG_S)
+        finally:
+            await client.close()
+
+    with LocalServer(tmp_path / "nats") as server:
+        asyncio.run(check(server.url))
+
+
+def test_oversized_message_is_not_mistaken_for_a_failed_node(tmp_path: Path) -> None:
+    async def check(url: str) -> None:
+        client = await connect(url, "one")
+        try:
+            await relay.Relay(client).serve("one", json_response("x" * (2 << 20)))
+            for body, text in ((bytes(2 << 20), "a request of"), (b"", "its response of")):
+                with pytest.raises(MaxwellError, match=f"{text} .* too large"):
+                    await relay.Relay(client).request("one", "POST", "/", body)
         finally:
             await client.close()
 

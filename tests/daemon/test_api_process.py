@@ -15,8 +15,10 @@ import pytest
 from maxwell.api.state_dir import StateDirectory, read_connection_info
 from maxwell.client.sync import connect_sync
 from maxwell.config import ProcessConfig
-from maxwell.daemon.api_process_supervisor import ApiProcess
+from maxwell.daemon.api_process_supervisor import STALL_TIMEOUT_S, ApiProcess
+from maxwell.daemon.rpc import channel
 from maxwell.daemon.rpc.messages import ListProcesses, ProcessList, RpcResponse, SubmitResult
+from support.clock import FakeClock
 from support.program import await_true
 
 
@@ -61,6 +63,27 @@ def test_restarted_api_process_ignores_stale_responses(folder: StateDirectory) -
             assert listing.result() == []
     finally:
         child.close()
+
+
+def test_stalled_api_process_is_restarted_with_a_reason(
+    folder: StateDirectory, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(channel, "CONGESTED_BYTES", 0)
+    now_s = 0
+    child = ApiProcess(folder, None, clock=FakeClock(lambda: now_s * 10**9))
+    try:
+        os.kill(api_process_pid(folder), signal.SIGSTOP)
+        child.channel.put(bytes(16 << 20), force=True)
+        child.flush()
+        for step_s, is_due in ((STALL_TIMEOUT_S - 1, False), (1, True)):
+            now_s += step_s
+            child.flush()
+            assert child.needs_restart == is_due
+    finally:
+        child.restart()
+        child.close()
+    assert "nothing was read" in caplog.text
+    assert "restarting the API process" in caplog.text
 
 
 def test_unused_uploads_are_swept(folder: StateDirectory) -> None:

@@ -9,8 +9,15 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias
 
 import msgspec
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
+from maxwell.api.abridged_text import (
+    BRIEF_BYTES_MAX,
+    TEXT_BYTES_MAX,
+    abridge,
+    abridge_warnings,
+    surely_fits,
+)
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.gpu_bill import GpuBill
@@ -106,7 +113,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     state: ProcessState
     kind: Literal["module", "command"]
     what: str
-    """The module or command line, as submitted."""
+    """The module or command line, as submitted. A long one is cut and ends with `…`."""
     quoted: str = ""
     """The same with shell quoting; empty in the records of earlier releases."""
     submitted_at: str
@@ -190,6 +197,28 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     def __post_init__(self) -> None:
         if self.outcome is not None and self.cause is None:
             force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
+        # This also bounds the records that earlier releases have stored or send.
+        for field, value in self._abridged_fields(TEXT_BYTES_MAX).items():
+            force_setattr(self, field, value)
+
+    def abridged(self, bytes_max: int) -> Process:
+        """Returns the status with its command line, reason and warnings cut to `bytes_max` each."""
+        fields = self._abridged_fields(bytes_max)
+        return replace(self, **fields) if fields else self
+
+    def _abridged_fields(self, bytes_max: int) -> dict[str, object]:
+        length = max(len(self.what), len(self.quoted), len(self.reason or ""))
+        if not self.warnings and surely_fits(length, bytes_max):
+            return {}
+        warnings = abridge_warnings(self.warnings, bytes_max)
+        omitted = set(self.warnings).difference(warnings)
+        return {
+            "what": abridge(self.what, bytes_max),
+            "quoted": abridge(self.quoted, bytes_max),
+            "reason": self.reason and abridge(self.reason, bytes_max),
+            "warnings": warnings,
+            "fleet_warnings": tuple(text for text in self.fleet_warnings if text not in omitted),
+        }
 
     @property
     def awaits_gpus(self) -> bool:
@@ -325,6 +354,10 @@ class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fiel
     """A request to terminate a process."""
 
     reason: str = "requested by the user"
+    """Why the process is killed. Only the first 4 KiB are kept."""
+
+    def __post_init__(self) -> None:
+        self.reason = abridge(self.reason, BRIEF_BYTES_MAX)
 
 
 class Gpu(msgspec.Struct, kw_only=True, frozen=True):

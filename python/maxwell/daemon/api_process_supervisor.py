@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import subprocess
@@ -36,6 +37,10 @@ if TYPE_CHECKING:
 SWEEP_INTERVAL_S: Final = 600
 RESTART_DELAY_S: Final = 1.0
 """Minimum interval between restarts of the API process."""
+STALL_TIMEOUT_S: Final = 60
+"""How long the API process may read nothing from a congested channel."""
+
+_log = logging.getLogger(__name__)
 
 
 class ApiProcess:
@@ -77,7 +82,7 @@ class ApiProcess:
         self._start(child_end)
 
     def _start(self, child_end: socket.socket) -> None:
-        self._started_s = self._clock.monotonic_s()
+        self._started_s = self._progressed_s = self._clock.monotonic_s()
         listeners = self._listeners
         listening = [
             listener
@@ -143,9 +148,15 @@ class ApiProcess:
             threading.Thread(target=_sweep_vm_files, args=(directories, in_use)).start()
 
     def flush(self) -> None:
-        """Sends queued messages to the API process."""
-        if self.channel.wants_write:
-            self.channel.flush()
+        """Sends queued messages to the API process, and disconnects it if it has stalled."""
+        channel, now_s = self.channel, self._clock.monotonic_s()
+        sent_bytes = channel.sent_bytes
+        if channel.wants_write:
+            channel.flush()
+        if not channel.is_congested or channel.sent_bytes > sent_bytes:
+            self._progressed_s = now_s
+        elif channel.is_open and now_s - self._progressed_s >= STALL_TIMEOUT_S:
+            channel.abandon(f"it is congested, and nothing was read for {STALL_TIMEOUT_S} s")
 
     @property
     def needs_restart(self) -> bool:
@@ -161,7 +172,7 @@ class ApiProcess:
     def restart(self) -> None:
         """Restarts the API process. Clients must reconnect."""
         self._process.kill()
-        self._process.wait()
+        _log.warning("restarting the API process, whose status was %d", self._process.wait())
         self.channel.close()
         parent_end, child_end = socket.socketpair()
         self.channel.reconnect(parent_end)

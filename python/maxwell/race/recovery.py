@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.api.abridged_text import ELLIPSIS
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.client.aio import connect
 from maxwell.client.temporary_node import stop_orphan
@@ -96,7 +97,8 @@ def _ran(job: Process, attempt: Started) -> bool:
     """Returns False if another command has since used the trial's name and account."""
     trial = attempt.trial
     command = "true" if trial.state == "finished" else trial.command  # Only its judge was due.
-    return job.quoted in ("", command, shlex.join(["sh", "-c", command]))
+    is_abridged = job.what.endswith(ELLIPSIS) or job.quoted.endswith(ELLIPSIS)
+    return is_abridged or job.quoted in ("", command, shlex.join(["sh", "-c", command]))
 
 
 def _complete_output(

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.abridged_text import TEXT_BYTES_MAX, abridge, abridge_arguments, abridge_warnings
 from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
@@ -124,7 +125,7 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         state = "unknown"
     submitted_at = datetime.fromisoformat(row.made_at)
     process = msgspec.json.decode(row.work, type=api.Submission).process or {}
-    argv = cast("list[object]", process.get("command") or [])
+    argv = _command(process, TEXT_BYTES_MAX)
     failure, cause = failure_of(row), None
     if row.state == "ended":
         cause = "node_lost" if failure is None else "supervisor_lost" if row.pid else "start_failed"
@@ -134,8 +135,8 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         account=row.account,
         state=state,
         kind="module" if "module" in process else "command",
-        what=str(process.get("module") or " ".join(map(str, argv))),
-        quoted=shlex.join(map(str, argv)),
+        what=str(process.get("module") or " ".join(argv)),
+        quoted=shlex.join(argv),
         submitted_at=row.made_at,
         age_ms=int((clock.utc_now() - submitted_at).total_seconds() * 1_000),
         gpus_awaited=row.gpus if state == "pending" and not row.is_paused else 0,
@@ -161,6 +162,38 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         paused_by_user=row.is_paused,
     )
     return with_job_cost(status, row)
+
+
+def listed_row(row: JobRow, bytes_max: int) -> JobRow:
+    """Reduces a row to what `process_of` needs for a status with texts of at most `bytes_max`."""
+    process = msgspec.json.decode(row.work, type=api.Submission).process or {}
+    shown = {key: process[key] for key in ("module",) if key in process}
+    work = {"process": shown or {"command": _command(process, bytes_max)}}
+    return replace(
+        row,
+        work=_encode(work).decode(),
+        encrypted_env="",
+        ending=abridge_ending(row.ending, bytes_max),
+        warnings=abridge_warnings(row.warnings, bytes_max),
+    )
+
+
+def abridge_ending(ending: str, bytes_max: int) -> str:
+    """Cuts each text of an exit record or error to `bytes_max`, and keeps unknown fields."""
+    if len(ending) <= bytes_max:
+        return ending
+    fields = msgspec.json.decode(ending, type=dict[str, object])
+    for key, value in fields.items():
+        if isinstance(value, str):
+            fields[key] = abridge(value, bytes_max)
+        elif key in ("warnings", "fleet_warnings"):
+            fields[key] = abridge_warnings(msgspec.convert(value, tuple[str, ...]), bytes_max)
+    return _encode(fields).decode()
+
+
+def _command(process: dict[str, object], bytes_max: int) -> list[str]:
+    argv = cast("list[object]", process.get("command") or [])
+    return abridge_arguments(map(str, argv), bytes_max)
 
 
 def _exit_record(ending: str) -> api.Process | None:

@@ -13,6 +13,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.abridged_text import BRIEF_BYTES_MAX
+from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import (
     QUEUE_SCHEMA,
     ROW_BYTES_MAX,
@@ -24,7 +26,6 @@ from maxwell.config.job_options import JOB_OPTIONS
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
-_TRUNCATED_LENGTH: Final = 4_096
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
@@ -70,11 +71,7 @@ def encode_row(row: NodeRow | JobRow) -> bytes:
     data = _encode(row)
     if len(data) > ROW_BYTES_MAX - _OVERHEAD_BYTES and isinstance(row, JobRow) and row.ending:
         # The exit record repeats the command line, which can be half of the size limit.
-        ending: dict[str, object] = msgspec.json.decode(row.ending)
-        for key, value in ending.items():
-            if isinstance(value, str):
-                ending[key] = value[:_TRUNCATED_LENGTH]
-        data = _encode(replace(row, ending=_encode(ending).decode()))
+        data = _encode(replace(row, ending=abridge_ending(row.ending, BRIEF_BYTES_MAX)))
     return data if row.schema == 1 else _encode(_Envelope(row.schema, msgspec.Raw(data)))
 
 

@@ -320,7 +320,7 @@ class ClusterHandlers(LocalHandlers):
         """Kills a process on any node."""
         row = await self._locator.job(request)
         if row is None or (row.state == "ended" and row.node == self._member.name):
-            return await self._locator.route_to_owner(request, super().kill)
+            return await self._locator.route_to_owner(request, super().kill, api.Kill)
         reason = (await read_json_body(request, api.Kill)).reason
         return await self.killer.kill(row, reason)
 

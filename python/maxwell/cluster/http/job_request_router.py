@@ -13,6 +13,7 @@ from starlette.responses import Response
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
+from maxwell.daemon.http.validation import read_json_body
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 
@@ -86,15 +87,22 @@ class JobLocator:
         return found if self.peers.rank(found) > local_rank else None
 
     async def route_to_owner(
-        self, request: Request, local_handler: Callable[[Request], Awaitable[Response]]
+        self,
+        request: Request,
+        local_handler: Callable[[Request], Awaitable[Response]],
+        body_type: type[object] | None = None,
     ) -> Response:
-        """Forwards a request to the peer that has the process, or calls `local_handler`."""
+        """Forwards a request to the peer that has the process, or calls `local_handler`.
+
+        A body of `body_type` is decoded first, which abridges text that might not fit in a message.
+        """
         found = await self.peer_process(request.path_params["name"])
         if found is None:
             return await local_handler(request)
         node = str(found.node)
         if request.method != "GET":
-            return await self.forward(node, request)
+            body = None if body_type is None else encode(await read_json_body(request, body_type))
+            return await self.forward(node, request, body)
         path = f"{request.url.path}?{request.url.query}"
         response, chunks = await self._member.relay.stream(node, path)
         fallback = b""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from itertools import chain
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 import msgspec
@@ -12,8 +13,9 @@ from msgspec.structs import replace
 from starlette.routing import Route
 
 from maxwell.api import models as api
+from maxwell.api.abridged_text import listed_bytes_max
 from maxwell.api.batch_totals import with_batch_totals
-from maxwell.cluster.core.job_status import process_of, with_delivery, with_job_cost
+from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_job_cost
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.daemon.http.responses import json_response
@@ -72,11 +74,13 @@ class ProcessLister:
             if _is_current(process, node, rows.get(process.name))
         ]
         shown = {process.name for process in found}
-        found += [
-            self.status_of(row)
+        others = [
+            row
             for row in rows.values()
             if row.name not in shown and (wanted.all or row.state != "ended")
         ]
+        bytes_max = listed_bytes_max(len(found) + len(others))
+        found = [p.abridged(bytes_max) for p in chain(found, map(self.status_of, others))]
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
         return with_batch_totals(found, remote_only=True)
 
@@ -114,7 +118,8 @@ class ProcessLister:
         listing = await self._list_local(
             messages.ListProcesses(query["all"] == "1", query["prefix"])
         )
-        rows = [(revision, _without_environment(row)) for revision, row in listing.rows]
+        bytes_max = listed_bytes_max(len(listing.rows))
+        rows = [(revision, listed_row(row, bytes_max)) for revision, row in listing.rows]
         return json_response(replace(listing, rows=rows))
 
     def with_job_details(self, process: api.Process, node: str, row: JobRow | None) -> api.Process:
@@ -142,9 +147,3 @@ def _is_current(process: api.Process, node: str, row: JobRow | None) -> bool:
         return (node, process.pid) not in row.previous
     is_present = row is None or (row.node, row.pid) == (node, process.pid)
     return is_present or process.outcome is None
-
-
-def _without_environment(row: JobRow) -> JobRow:
-    work: dict[str, Any] = msgspec.json.decode(row.work)
-    work.get("process", {}).pop("env", None)
-    return replace(row, work=msgspec.json.encode(work).decode(), encrypted_env="")

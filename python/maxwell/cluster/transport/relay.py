@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from nats.errors import Error as NatsError
+from nats.errors import MaxPayloadError
 
+from maxwell.api.models import Error
 from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.cluster.transport.unresponsive import record_unresponsive
-from maxwell.errors import NodeError
+from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, MutableMapping
@@ -190,6 +193,12 @@ class Relay:
             reply = await self._client.request(
                 subject_of(node), _encode(request), timeout=timeout_s
             )
+        except MaxPayloadError as error:
+            raise ConfigError(
+                f"a request of {len(request.body):,} bytes is too large to forward to node {node}",
+                code="MX1006",
+                hint="shorten it, or send it to that node",
+            ) from error
         except (TimeoutError, NatsError) as error:
             raise _unresponsive_error(node) from error
         head = _response_decoder.decode(reply.data)
@@ -212,6 +221,17 @@ def _unresponsive_error(node: str) -> NodeError:
         code="MX2031",
         hint="check its status with `maxwell node ls`",
     )
+
+
+def _too_large(response: RelayResponse) -> RelayResponse:
+    """Returns the error that replaces a response which does not fit in one message."""
+    error = Error(
+        code="MX1006",
+        message=f"the node handled the request, but its response of {len(response.body):,} bytes "
+        f"(status {response.status}) is too large to forward",
+        hint="send the request to the node that runs the job",
+    )
+    return RelayResponse(HTTPStatus.BAD_GATEWAY.value, response.kind, msgspec.json.encode(error))
 
 
 class _Responder:
@@ -257,7 +277,11 @@ class _Responder:
             self._writable.set()
             has_more = bool(self._content) or not (app_task.done() or self._is_done)
             head = RelayResponse(head.status, head.kind, content, has_more)
-            await self._message.respond(_encode(head))
+            try:
+                await self._message.respond(_encode(head))
+            except MaxPayloadError:
+                await self._message.respond(_encode(_too_large(head)))
+                return
             if has_more:
                 await self._stream_body()
         except (TimeoutError, NatsError):

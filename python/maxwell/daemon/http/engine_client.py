@@ -13,6 +13,7 @@ import msgspec
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.ledger_messages import LedgerChanged
 from maxwell.daemon.rpc.messages import (
+    TOO_LARGE,
     Checkpoint,
     ErrorResult,
     GetProcess,
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from maxwell.util.clock import Clock
 
 FEED_LINES_MAX: Final = 10_000
+FEED_BYTES_MAX: Final = 256 << 20
 """Maximum event backlog; slower subscribers are disconnected."""
 _PAUSE_CHANGES: Final = ("paused", "resumed")
 
@@ -91,8 +93,9 @@ class EventQueue:
         self.pauses: Final = pauses
         self.samples: Final = samples
         self._changes: deque[bytes] = deque()
+        self._changes_bytes = 0
         self._sample = b""
-        self._is_closed = False
+        self._has_overflowed = self._is_closed = False
         self._woken = asyncio.Event()
 
     def end(self) -> None:
@@ -104,20 +107,24 @@ class EventQueue:
         """Queues an event. A new sample replaces an unread sample."""
         if is_sample:
             self._sample = line
-        else:
+        elif not self._has_overflowed:
             self._changes.append(line)
+            self._changes_bytes += len(line)
+            if len(self._changes) > FEED_LINES_MAX or self._changes_bytes > FEED_BYTES_MAX:
+                self._has_overflowed = True
+                self._changes.clear()
         self._woken.set()
 
     async def take(self) -> bytes | None:
         """Waits for events and returns them; None if the stream has ended or overflowed."""
         await self._woken.wait()
-        if len(self._changes) > FEED_LINES_MAX:
+        if self._has_overflowed:
             return None
         if not self._is_closed:
             self._woken.clear()
         lines = b"".join(self._changes) + self._sample
         self._changes.clear()
-        self._sample = b""
+        self._changes_bytes, self._sample = 0, b""
         return lines or None
 
 
@@ -304,7 +311,8 @@ class EngineClient:
             self._put(RpcRequest(number, SetSampling(on=on)))
 
     def _put(self, request: RpcRequest) -> None:
-        self._channel.put(request)
+        if not self._channel.put(request):
+            self._callbacks.pop(request.number)(TOO_LARGE)
         if not self._will_flush:
             # Batch the requests of one event-loop iteration.
             self._will_flush = True

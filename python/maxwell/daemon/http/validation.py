@@ -35,7 +35,7 @@ from maxwell.gateway.environment import is_set_up
 from maxwell.units import PPM, parse_cost_microusd, parse_daily_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from starlette.requests import Request
 
@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 
 BODY_BYTES_MAX: Final = 4 << 20
 """Maximum request body size, equal to the size limit of a fleet file."""
+PROCESSES_BYTES_MAX: Final = 64 << 20
+"""Maximum size of a submission's processes once `count` has copied them."""
 ID_LENGTH_MAX: Final = 64
 FILES_MAX: Final = 4_096
 """Maximum number of files per submission, equal to a fleet's process limit."""
@@ -244,11 +246,12 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
             code="MX1009",
             hint="omit `attach`, or submit a single process",
         )
+    processes = (
+        _with_masks(_with_umask(p, body.umask), body.masked_files) for p in fleet.processes
+    )
     return Submit(
         id=body.id,
-        processes=tuple(
-            _with_masks(_with_umask(p, body.umask), body.masked_files) for p in fleet.processes
-        ),
+        processes=tuple(_within_size_limit(processes)),
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
@@ -264,6 +267,20 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         fleet_warnings=() if body.fleet is None else warnings,
         models=fleet.models,
     )
+
+
+def _within_size_limit(processes: Iterable[ProcessConfig]) -> Iterator[ProcessConfig]:
+    size = 0
+    for process in processes:
+        size += len(msgspec.msgpack.encode(process, enc_hook=str))
+        if size > PROCESSES_BYTES_MAX:
+            raise ConfigError(
+                f"the arguments, variables and input of all processes exceed "
+                f"{PROCESSES_BYTES_MAX >> 20} MiB",
+                code="MX1006",
+                hint="add `parallel` to submit the copies as a batch, which stores them once",
+            )
+        yield process
 
 
 def _umask_warnings(body: Submission, fleet: FleetConfig) -> tuple[str, ...]:

@@ -68,7 +68,7 @@ class LedgerService:
         exited: ExitHistory,
         processes: Callable[[], Iterable[ProcessConfig]],
         kill: Callable[[ProcessEntry, ExitStatus], None],
-        publish: Callable[[rpc.LedgerChanged], None],
+        publish: Callable[[rpc.LedgerChanged], object],
     ) -> None:
         self._engine, self._persistent, self._grants = engine, persistent, payers.grants
         self._clock = engine.clock.source

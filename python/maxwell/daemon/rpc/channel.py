@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import logging
+from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
@@ -12,13 +14,19 @@ from maxwell.util.framing import FrameSplitter, frame
 
 if TYPE_CHECKING:
     import socket
+    from collections.abc import Iterator
 
-FRAME_BYTES_MAX: Final = 64 << 20
-BACKLOG_BYTES_MAX: Final = 64 << 20
-"""Maximum unsent backlog; beyond it, the peer is considered dead."""
+FRAME_BYTES_MAX: Final = 1 << 30
+"""Holds the largest message, a ledger with 1,000 cluster batches of twice 256 KiB each."""
+CONGESTED_BYTES: Final = 64 << 20
+"""The unsent backlog at which `take` pauses, so that responses do not pile up."""
+BACKLOG_BYTES_MAX: Final = 2 * FRAME_BYTES_MAX
+"""Maximum unsent backlog; beyond it, the channel closes."""
 _READ_BYTES: Final = 1 << 18
 
 T = TypeVar("T")
+
+_log = logging.getLogger(__name__)
 
 
 class RpcChannel(Generic[T]):
@@ -33,6 +41,7 @@ class RpcChannel(Generic[T]):
     Attributes:
         is_open: whether the peer is connected.
         has_urgent: whether a held message should be released as soon as possible.
+        sent_bytes: the total that the socket has accepted.
     """
 
     def __init__(self, sock: socket.socket, kind: type[T], *, holds: bool = False) -> None:
@@ -48,6 +57,8 @@ class RpcChannel(Generic[T]):
         self._incoming = FrameSplitter(FRAME_BYTES_MAX)
         self._outgoing = bytearray()
         self._held = bytearray()
+        self._untaken: deque[T] = deque()
+        self.sent_bytes = 0
         self.is_open = True
         self.has_urgent = False
 
@@ -59,15 +70,29 @@ class RpcChannel(Generic[T]):
         """Whether queued data is ready to send."""
         return bool(self._outgoing)
 
-    def put(self, record: object, *, force: bool = False, can_wait: bool = False) -> None:
-        """Queues a message for `flush`.
+    @property
+    def is_congested(self) -> bool:
+        """Whether the peer is far behind."""
+        return len(self._outgoing) + len(self._held) > CONGESTED_BYTES
+
+    @property
+    def needs_poll(self) -> bool:
+        """Whether `flush` or `take` has work left, for which the socket may not become readable."""
+        return self.is_open and bool(self._outgoing or self._untaken)
+
+    def put(self, record: object, *, force: bool = False, can_wait: bool = False) -> bool:
+        """Queues a message for `flush`. Logs one that is too large, and returns False.
 
         `force` skips the wait for `release`, and `can_wait` leaves `has_urgent` unchanged.
         """
         self.has_urgent |= not can_wait
         body = self._encoder.encode(record)
+        if len(body) > FRAME_BYTES_MAX:
+            _log.warning("dropped an internal %s of %d bytes", type(record).__name__, len(body))
+            return False
         queue = self._held if self._holds and not force else self._outgoing
         queue += frame(body)
+        return True
 
     def release(self) -> None:
         """Moves held messages to the send queue."""
@@ -88,8 +113,20 @@ class RpcChannel(Generic[T]):
                     self.is_open = False
             else:
                 del self._outgoing[:sent]
-        if len(self._outgoing) + len(self._held) > BACKLOG_BYTES_MAX:
-            self.is_open = False
+                self.sent_bytes += sent
+        if self.is_open and len(self._outgoing) + len(self._held) > BACKLOG_BYTES_MAX:
+            self.abandon(f"more than {BACKLOG_BYTES_MAX} bytes are unsent")
+
+    def abandon(self, reason: str) -> None:
+        """Logs why the peer can no longer be served, and clears `is_open`."""
+        _log.warning("closing the channel between the engine and the API process: %s", reason)
+        self.is_open = False
+
+    def take(self) -> Iterator[T]:
+        """Yields received messages until the channel is congested; a later call yields the rest."""
+        self._untaken += self.read()
+        while self._untaken and not self.is_congested:
+            yield self._untaken.popleft()
 
     def read(self) -> list[T]:
         """Returns the complete messages received so far. Clears `is_open` at EOF."""
@@ -107,8 +144,8 @@ class RpcChannel(Generic[T]):
                 self.is_open = False
             try:
                 bodies += self._incoming.feed(data)
-            except ValueError:
-                self.is_open = False
+            except ValueError as error:
+                self.abandon(str(error))
             if len(data) < _READ_BYTES:
                 break
         return [self._decoder.decode(body) for body in bodies]

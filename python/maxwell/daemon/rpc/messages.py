@@ -367,6 +367,13 @@ class ErrorResult(msgspec.Struct, frozen=True, tag="refused"):
     hint: str | None = None
 
 
+TOO_LARGE: Final = ErrorResult(
+    "MX1006",
+    "the request or its response is too large for the node",
+    "select fewer jobs, or submit less at a time",
+)
+
+
 class Done(msgspec.Struct, frozen=True, tag="done"):
     """A success response with no payload."""
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
@@ -68,8 +69,8 @@ class _Batch:
     def has_free_slot(self) -> bool:
         return len(self.cursor.active) < (self.config.parallel or 0)
 
-    def status(self, clock: Clock) -> api.Process:
-        return batch_status(self.number, self.template, self.cursor, clock.wall_s())
+    def status(self, clock: Clock, bytes_max: int = TEXT_BYTES_MAX) -> api.Process:
+        return batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
 
 
 class BatchManager:
@@ -94,7 +95,7 @@ class BatchManager:
         persistent: PersistentState,
         sponsors: SponsorManager,
         *,
-        publish: Callable[[messages.ProcessChanged], None],
+        publish: Callable[[messages.ProcessChanged], object],
         publish_job: Callable[[api.What, ProcessEntry], None],
         kill: Callable[[ProcessEntry, ExitStatus], None],
     ) -> None:
@@ -140,10 +141,9 @@ class BatchManager:
         """Yields the compiled code that queued jobs need."""
         return (b.admitted.artifact for b in self._batches.values() if b.admitted is not None)
 
-    def statuses(self, *, include_finished: bool) -> list[api.Process]:
-        """Returns the status of each batch."""
-        finished = list(self.finished.values()) if include_finished else []
-        return finished + [batch.status(self._clock) for batch in self._batches.values()]
+    def statuses(self, bytes_max: int) -> list[api.Process]:
+        """Returns the status of each unfinished batch; see `batch_status`."""
+        return [batch.status(self._clock, bytes_max) for batch in self._batches.values()]
 
     def find(self, name: str) -> api.Process | None:
         """Returns the status of an unfinished or retained batch."""

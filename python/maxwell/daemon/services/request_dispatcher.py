@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.abridged_text import listed_bytes_max
 from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.daily_usage import Used
 from maxwell.daemon.replication.service import LedgerService
@@ -263,7 +264,7 @@ class RequestDispatcher:
 
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
-        for request in self._channel.read():
+        for request in self._channel.take():
             self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
             if self.is_idle and isinstance(request.operation, _BALANCE_REQUESTS):
                 self._pay_idle_income()
@@ -299,9 +300,9 @@ class RequestDispatcher:
         if self.storage_error is not None and isinstance(response, messages.SubmitResult):
             # Compilation finished while writes were blocked.
             response = _uncommitted_error(self.storage_error)
-        self._channel.put(
-            messages.RpcResponse(number, response), force=self.storage_error is not None
-        )
+        force = self.storage_error is not None
+        if not self._channel.put(messages.RpcResponse(number, response), force=force):
+            self._channel.put(messages.RpcResponse(number, messages.TOO_LARGE), force=force)
         self._awaiting_commit.append(number)
 
     def _respond_with_status(
@@ -343,9 +344,11 @@ class RequestDispatcher:
         interval_s = max(SAMPLE_INTERVAL_S, len(self._engine.processes.current) / SAMPLED_PER_S_MAX)
         if self._has_subscribers and self._clock.monotonic_s() - self._sampled_s >= interval_s:
             self._sampled_s = self._clock.monotonic_s()
-            batches = self.batches.statuses(include_finished=False)
-            processes = with_batch_totals(self._active_statuses() + batches)
-            self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
+            if not self._channel.is_congested:
+                listed = self._list(messages.ListProcesses())
+                processes = sorted(listed, key=lambda process: bool(process.batch))
+                sample = api.Sample(node=self._node(), processes=processes)
+                self._channel.put(messages.Sampled(sample))
 
     def drain(self) -> None:
         """Rejects new work, asks commands to shut down gracefully, and writes VMs to disk."""
@@ -393,13 +396,8 @@ class RequestDispatcher:
                 return self._submissions.submit(number, operation)
             case batch_messages.SyncBatches():
                 return self.batches.sync(operation)
-            case messages.ListProcesses(all=include_exited, prefix=prefix):
-                active = self._engine.processes.by_name
-                exited = self._exited.statuses(prefix, active) if include_exited else []
-                listed = exited + self._active_statuses(prefix)
-                if operation.batches:
-                    listed = self.batches.statuses(include_finished=include_exited) + listed
-                return messages.ProcessList(with_batch_totals(listed))
+            case messages.ListProcesses():
+                return messages.ProcessList(self._list(operation))
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
@@ -490,12 +488,20 @@ class RequestDispatcher:
                     return self.ledgers.handle(operation)
                 return self.rewards.handle(operation)
 
-    def _active_statuses(self, prefix: str = "") -> list[api.Process]:
-        return [
-            process_status(self._engine.refresh(entry))
-            for entry in self._engine.processes.current.values()
-            if entry.config.name.startswith(prefix)
+    def _list(self, wanted: messages.ListProcesses) -> list[api.Process]:
+        """Lists batches, exited jobs and active jobs, with less text each in a longer list."""
+        table, prefix = self._engine.processes, wanted.prefix
+        active = [entry for entry in table.current.values() if entry.config.name.startswith(prefix)]
+        exited = self._exited.statuses(prefix, table.by_name) if wanted.all else []
+        finished = list(self.batches.finished.values()) if wanted.all and wanted.batches else []
+        bytes_max = listed_bytes_max(len(finished) + len(self.batches) + len(exited) + len(active))
+        listed = [
+            *finished,
+            *(self.batches.statuses(bytes_max) if wanted.batches else ()),
+            *exited,
+            *(process_status(self._engine.refresh(entry), bytes_max) for entry in active),
         ]
+        return with_batch_totals([process.abridged(bytes_max) for process in listed])
 
     def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
         self._restarts.suppress(entry)
@@ -538,7 +544,8 @@ class RequestDispatcher:
     def _find_batch(self, name: str) -> api.Process | None:
         if (batch := self.batches.find(name)) is None:
             return None
-        return with_batch_totals([batch, *self._active_statuses(unqualified_name(name))])[0]
+        jobs = self._list(messages.ListProcesses(prefix=unqualified_name(name), batches=False))
+        return with_batch_totals([batch, *jobs])[0]
 
     def _explain(self, name: str, *, bill: bool) -> str:
         if (batch := self._find_batch(name)) is not None:

@@ -50,7 +50,10 @@ class Checkpoints(UsageStore):
     """
 
     def __init__(
-        self, engine: AuctionEngine, persistent: PersistentState, send: Callable[[Checkpoint], None]
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        send: Callable[[Checkpoint], object],
     ) -> None:
         self._engine = engine
         self._persistent = persistent

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import shlex
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
 from maxwell.config.schema import ProcessConfig
-from maxwell.daemon.storage.uploads import display_name
+from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.model_bill import Bill, ModelBill
 
@@ -84,9 +84,13 @@ class BatchCursor(msgspec.Struct):
 
 
 def batch_status(
-    number: int, template: BatchTemplate, cursor: BatchCursor, wall_s: float
+    number: int,
+    template: BatchTemplate,
+    cursor: BatchCursor,
+    wall_s: float,
+    bytes_max: int = TEXT_BYTES_MAX,
 ) -> Process:
-    """Returns a batch's status as an API model."""
+    """Returns a batch's status as an API model, with a command line of at most `bytes_max`."""
     config = template.config
     unstarted = config.count - cursor.last_index
     queued = 0 if cursor.cancellation else unstarted
@@ -97,15 +101,15 @@ def batch_status(
     warnings = (*template.warnings, *cursor.warnings)
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
-    argv = config.command or (display_name(config.module), *config.args)
+    what, quoted = command_line(config, bytes_max)
     return Process(
         name=config.name,
         pid=number,
         account=config.account,
         state="dead" if outcome else "running" if cursor.last_index else "pending",
         kind="command" if config.command else "module",
-        what=" ".join(argv),
-        quoted=shlex.join(argv),
+        what=what,
+        quoted=quoted,
         submitted_at=submitted_at.isoformat(timespec="seconds"),
         age_ms=max(0, int((wall_s - template.submitted_s) * 1_000)),
         balance_credits=0,

@@ -9,6 +9,12 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.abridged_text import (
+    BRIEF_BYTES_MAX,
+    TEXT_BYTES_MAX,
+    abridge,
+    abridge_arguments,
+)
 from maxwell.api.models import Process, PublishedPort
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
@@ -19,6 +25,7 @@ from maxwell.rent import rent_per_second
 from maxwell.units import PPM, format_bytes
 
 if TYPE_CHECKING:
+    from maxwell.config import ProcessConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.process_state import ProcessEntry
 
@@ -44,13 +51,24 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     @property
     def total(self) -> ProcessRecord:
         """The record to show on the process's bill."""
-        return total_record(self.record, self.earlier)
+        total = total_record(self.record, self.earlier)
+        # Earlier releases stored reasons of several megabytes.
+        return replace(total, reason=abridge(total.reason, TEXT_BYTES_MAX))
 
 
-def process_status(entry: ProcessEntry) -> Process:
-    """Returns a process's status as an API model."""
-    config, view, slot = entry.config, entry.view(), entry.slot
+def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
+    """Returns the `what` and `quoted` of a status."""
+    if config.index:
+        bytes_max = min(bytes_max, BRIEF_BYTES_MAX)
     argv = config.command or (display_name(config.module), *config.args)
+    kept = abridge_arguments(argv, bytes_max)
+    return abridge(" ".join(kept), bytes_max), abridge(shlex.join(kept), bytes_max)
+
+
+def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Process:
+    """Returns a process's status as an API model, with a command line of at most `bytes_max`."""
+    config, view, slot = entry.config, entry.view(), entry.slot
+    what, quoted = command_line(config, bytes_max)
     seconds = view.bankrupt_in_s
     now_ns, usage = entry.seen_ns, entry.usage
     status = Process(
@@ -59,8 +77,8 @@ def process_status(entry: ProcessEntry) -> Process:
         account=config.account,
         state=view.state,
         kind="command" if config.command else "module",
-        what=" ".join(argv),
-        quoted=shlex.join(argv),
+        what=what,
+        quoted=quoted,
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.exit_status is None else 0,
