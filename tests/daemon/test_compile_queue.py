@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from maxwell.daemon.host import DaemonHost
 from maxwell.daemon.services.compile_queue import CompileQueue
 from maxwell.util.fdio import wait_readable
 from support.program import await_true
@@ -24,7 +25,7 @@ def test_unexpected_error_rejects_the_submission(tmp_path, monkeypatch, target, 
     if target != "prepare":
         monkeypatch.setattr(f"maxwell.daemon.services.compile_queue.{target}", fail)
     process = SimpleNamespace(name="one", module="samples:hello.wasm", command=(), vm=False)
-    with CompileQueue(tmp_path, fail) as admitting:
+    with CompileQueue(tmp_path, fail, DaemonHost().compile_threads()) as admitting:
         result = admitting.submit(1, [process], tmp_path)
         if result is None:
             wait_readable(admitting, timeout_s=60)
@@ -43,7 +44,7 @@ def test_slow_vm_preparation_delays_no_other_submission(tmp_path):
     def process(name, **keys):
         return SimpleNamespace(**{"name": name, "module": "", "vm": False} | keys)
 
-    with CompileQueue(tmp_path, prepare) as queue:
+    with CompileQueue(tmp_path, prepare, DaemonHost().compile_threads()) as queue:
         for number in range(4):
             assert queue.submit(number, [process("slow", vm=True)], tmp_path) is None
         queue.submit(10, [process("cached", vm=True)], tmp_path)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.daemon.main_loop import VM_DRAIN_TIMEOUT_NS
+from maxwell.daemon.event_loop import VM_DRAIN_TIMEOUT_NS
 from maxwell.daemon.systemd_unit import quoted, unit_text
 
 OPTIONS = ["--power", "12W", "--state", '/srv/a "b" 100% $HOME;é']

@@ -34,7 +34,6 @@ from maxwell.cluster.jobs.row_sync import RowSync
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
-from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
@@ -43,7 +42,6 @@ from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.environment import configured_providers
 from maxwell.util.user_file_io import put_file
-from maxwell.vm.monitors.selection import has_vm_programs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container
@@ -52,6 +50,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.cluster.jobs.host import MemberHost
     from maxwell.cluster.jobs.member_interface import HeldLedgers
     from maxwell.cluster.transport.connection import Client, Subscription
     from maxwell.cluster.transport.jetstream import ClusterStore
@@ -82,15 +81,18 @@ class Member:
     ledger: HeldLedgers
     _queue: QueueWorker
 
-    def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
+    def __init__(
+        self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore, host: MemberHost
+    ) -> None:
         self._config = config
+        self._host = host
         self._engine = engine
         self.clock: Final = engine.clock
         secret = _load_node_secret(Path(config.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
         self.vms: Final = LocalVms(self, engine, Path(config.state))
-        self._monitor = EngineMonitor(self, engine, config.full_mw)
+        self._monitor = EngineMonitor(self, engine, host, config.full_mw)
         self.reconciler: Final = Reconciler(
             self.name,
             id_,
@@ -101,7 +103,7 @@ class Member:
         )
         self.reconciler.metrics = replace(
             self.reconciler.metrics,
-            runs_vms=has_vm_programs(),
+            runs_vms=host.runs_vms(),
             has_env_key=bool(config.env_key_file),
             providers=configured_providers(os.environ),
         )
@@ -220,7 +222,7 @@ class Member:
         is_logged = False
         while True:
             try:
-                return await connect(
+                return await self._host.connect(
                     self._config.url, self.name, on_denied=self._on_permission_denied, log=log
                 )
             except MaxwellError as error:

@@ -19,6 +19,7 @@ from maxwell.cluster.http.peer_endpoints import PeerHandlers
 from maxwell.cluster.http.proxy import ProxyClient, ProxyServer
 from maxwell.cluster.http.running_jobs import RunningJobRouter
 from maxwell.cluster.http.usage import ClusterUsage
+from maxwell.cluster.jobs.host import MemberHost
 from maxwell.cluster.ledger.replicator import LedgerReplicator
 from maxwell.cluster.member import Member
 from maxwell.daemon.http.app import App, ClusterService
@@ -38,6 +39,7 @@ def join(
     history: History,
     logs: Path,
     uploads: UploadStore,
+    host: MemberHost | None = None,
 ) -> ClusterService:
     """Builds the cluster member and its HTTP applications.
 
@@ -47,8 +49,10 @@ def join(
         history: the node's history.
         logs: the process log directory.
         uploads: the upload store.
+        host: the machine; by default, this one.
     """
-    member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
+    config = msgspec.json.decode(config_json, type=ClusterConfig)
+    member = Member(config, engine, uploads, host or MemberHost())
     ledger = member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms, member.wake)
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)

@@ -1,23 +1,18 @@
-"""The daemon's main loop.
-
-One loop owns all state. It waits for cells, the API process, compile results and the end of the
-epoch; an idle node runs no epochs. Each iteration commits state before sending messages to cells or
-clients.
-"""
+"""Boots the daemon, and runs its event loop until a signal stops it."""
 
 from __future__ import annotations
 
-import logging
 import os
 import signal
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.config import AccountConfig, FleetConfig
-from maxwell.daemon.api_process_supervisor import ApiProcess
+from maxwell.daemon.event_loop import DaemonLoop
+from maxwell.daemon.host import DaemonHost
 from maxwell.daemon.orphans import daemon_marker
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.sd_notify import SystemdNotifier
@@ -33,15 +28,9 @@ from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.daemon.systemd_unit import START_TIMEOUT_S
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
-from maxwell.engine.core.clock import EPOCH_NS, RunClock
-from maxwell.engine.core.process_state import NODE_SHUTDOWN
+from maxwell.engine.core.clock import RunClock
+from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
-from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
-from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
-from maxwell.engine.drivers.wasm.calibration import energy_model
-from maxwell.errors import InternalError, NodeError
-from maxwell.units import NS_PER_S
-from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -51,26 +40,12 @@ if TYPE_CHECKING:
     from maxwell.api.state_dir import StateDirectory
     from maxwell.config import NodeConfig
     from maxwell.daemon.http.listeners import Listeners
-    from maxwell.daemon.storage.state import PersistentState
     from maxwell.records.segments import RetentionPolicy
-    from maxwell.util.clock import Clock
 
 PROCESSES_MAX: Final = 10_000
 """Maximum number of concurrent processes."""
 OPENING_S: Final = 60
 """A new node's initial balance, in seconds of income, so that it can run jobs immediately."""
-DRAIN_TIMEOUT_NS: Final = 7_000_000_000
-"""Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
-VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS_PER_S
-"""Shutdown timeout with VMs: time for their snapshots, then a grace period for those that fail."""
-IDLE_S: Final = 1.0
-"""Wake-up interval of an idle node."""
-PAUSE_POLL_S: Final = 0.005
-"""Wake-up interval while a cell is about to freeze or thaw a job for a client."""
-COMMIT_RETRY_S: Final = 0.5
-"""Interval between commit retries while the disk is full."""
-
-_log = logging.getLogger(__name__)
 
 
 class Daemon:
@@ -87,6 +62,7 @@ class Daemon:
         audit_retention: retention policy for events and receipts.
         log_retention: retention policy for the logs of exited processes.
         cluster: cluster settings; see `ApiProcess`.
+        host: the machine; by default, this one.
 
     Raises:
         MaxwellError: the node cannot be set up.
@@ -105,7 +81,7 @@ class Daemon:
         audit_retention: RetentionPolicy | None = None,
         log_retention: RetentionPolicy | None = None,
         cluster: Mapping[str, object] | None = None,
-        clock: Clock = SYSTEM_CLOCK,
+        host: DaemonHost | None = None,
     ) -> None:
         if config.scheduler == "kernel":
             from maxwell.engine.kernel.capabilities import withhold_from_children
@@ -114,7 +90,7 @@ class Daemon:
             # Fail before calibration, and before recovery changes the state directory.
             require_support(Host.current(), config.cells)
             withhold_from_children()
-        self._clock = clock
+        self._host = host = host or DaemonHost()
         self._state = state
         self._file_config = file_config
         self._listeners = listeners
@@ -123,10 +99,10 @@ class Daemon:
         self._usage_days = usage_days
         self._audit_retention = audit_retention
         self._log_retention = log_retention
-        self._notifier = SystemdNotifier(clock=clock)
+        self._notifier = SystemdNotifier(clock=host.clock)
         # Also covers units that do not set TimeoutStartSec.
         self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
-        model = energy_model(config, cells=config.cells, on_measure=on_measure)
+        model = host.jobs.energy_model(config, on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
         self._has_default_cap = config.power_mw is None and config.budget_uj is None
         if self._has_default_cap:
@@ -141,14 +117,13 @@ class Daemon:
         if config.power_mw is not None:
             self._opening_uj = max(0, config.power_mw - model.idle_power_mw) * 1_000 * OPENING_S
         self._stopping = False
-        self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._tried_s = 0.0
+        self._wakeup: ResultQueue[None] | None = None
 
     def stop(self) -> None:
         """Requests a graceful shutdown, which settles the charges of all processes."""
         self._stopping = True
-        with suppress(OSError):
-            os.write(self._wakeup_write, b"!")  # Wake the loop, which may sleep for a second.
+        if self._wakeup is not None:
+            self._wakeup.put(None)  # Wake the loop, which may sleep for a second.
 
     def run(self, base: Path) -> None:
         """Serves until stopped. Relative configuration paths resolve against `base`.
@@ -156,89 +131,102 @@ class Daemon:
         Raises:
             MaxwellError: startup failed, the database is unwritable, or an invariant was violated.
         """
-        fleet = self._fleet(base)
-        with ExitStack() as stack:
-            startup = open_and_recover(
-                stack,
-                self._state,
-                self._clock,
-                opening_uj=self._opening_uj,
-                budget_uj=self.config.budget_uj or 0,
-                sponsors=fleet.sponsors,
-                usage_days=self._usage_days,
-                retention=self._audit_retention,
-            )
-            stack.enter_context(_orphan_marker(self._state.path))
-            boot_record, persistent, audit_log = (
-                startup.recovered.boot_record,
-                startup.persistent,
-                startup.audit_log,
-            )
-            api_process = ApiProcess(self._state, self._listeners, self._cluster, self._clock)
-            stack.callback(api_process.close)
-            journal = DaemonJournal(
-                self._state.logs,
-                api_process.channel,
-                self._clock,
-                on_measure=self._on_measure,
-                records=audit_log,
-                retention=self._log_retention,
-            )
-            clock = RunClock(self._clock)
-            recovered = RecoveredState(
-                startup.recovered.ledger,
-                startup.meters.path(boot_record.boot),
-                boot_record.last_pid,
-                self._state.path / CHECKPOINTS_DIR,
-            )
-            engine = AuctionEngine(
-                stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
-            )
-            engine.economy.has_default_cap = self._has_default_cap
-            persistent.track(engine.processes, engine.economy)
-            prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
-            compile_queue = stack.enter_context(CompileQueue(engine.compiled_folder, prepare))
-            metrics = MetricsCollector(engine, startup.usage, startup.store)
-            dispatcher = RequestDispatcher(
-                engine,
-                journal,
-                compile_queue,
-                api_process.channel,
-                state=self._state.path,
-                persistent=persistent,
-                metrics=metrics,
-                catalog=ResourceCatalog(fleet),
-            )
-            for source in (self._wakeup_read, api_process.channel.fileno(), compile_queue.fileno()):
-                engine.cell_pool.watch(source)
-            engine.announce()
-            for text in startup.recovered.warnings:
-                engine.warn(text)
-            if self._cluster is None:
-                dispatcher.ledgers.warn_if_replicated()
-            else:
-                dispatcher.ledgers.join()
-                dispatcher.rewards.enable_forwarding()
-                if engine.model_calls is not None and (name := self._cluster.get("name")):
-                    engine.model_calls.tracing.node = str(name)
-            dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
-            engine.commit = lambda: self._commit(persistent, dispatcher, force=True)
+        with _orphan_marker(self._state.path), ExitStack() as stack:
+            wakeup = self._wakeup = stack.enter_context(closing(ResultQueue[None]()))
+            loop = self.boot(stack, base)
+            loop.engine.cell_pool.watch(wakeup.fileno())
             with _signals(self.stop):
-                self._on_ready(api_process.announce_ready())
+                self._on_ready(loop.api_process.announce_ready())
                 self._notifier.ready()
-                self._serve(engine, dispatcher, api_process, persistent)
+                while not loop.is_drained:
+                    if self._stopping:
+                        wakeup.take()
+                        loop.drain()
+                    loop.step(loop.wait_s())
+                    self._notifier.heartbeat(
+                        lambda: status_line(loop.engine, loop.dispatcher.storage_error)
+                    )
                 self._notifier.stopping("settling accounts")
-            if dispatcher.storage_error is not None:
-                # Settlement cannot be committed; the next boot recovers it from the meters.
-                raise dispatcher.storage_error
-            engine.stop(NODE_SHUTDOWN)
-            dispatcher.close()
-            audit_log.stop()
-            persistent.commit_if_due(force=True)
-            dispatcher.ledgers.close()
-            api_process.channel.release()
-            persistent.fence.sync(force=True)
-            startup.meters.close()
+            loop.shut_down()
+
+    def boot(self, stack: ExitStack, base: Path) -> DaemonLoop:
+        """Recovers the previous boot and assembles the node; `stack` receives its cleanup.
+
+        Raises:
+            MaxwellError: startup failed.
+        """
+        fleet, host = self._fleet(base), self._host
+        startup = open_and_recover(
+            stack,
+            self._state,
+            host,
+            opening_uj=self._opening_uj,
+            budget_uj=self.config.budget_uj or 0,
+            sponsors=fleet.sponsors,
+            usage_days=self._usage_days,
+            retention=self._audit_retention,
+        )
+        boot_record, persistent, audit_log = (
+            startup.recovered.boot_record,
+            startup.persistent,
+            startup.audit_log,
+        )
+        api_process = host.start_api(self._state, self._listeners, self._cluster)
+        stack.callback(api_process.close)
+        journal = DaemonJournal(
+            self._state.logs,
+            api_process.channel,
+            host.clock,
+            on_measure=self._on_measure,
+            records=audit_log,
+            retention=self._log_retention,
+        )
+        recovered = RecoveredState(
+            startup.recovered.ledger,
+            startup.meters.path(boot_record.boot),
+            boot_record.last_pid,
+            self._state.path / CHECKPOINTS_DIR,
+        )
+        engine = AuctionEngine(
+            stack,
+            fleet,
+            journal,
+            clock=RunClock(host.clock),
+            runtime=host.jobs,
+            processes_max=PROCESSES_MAX,
+            recovered=recovered,
+        )
+        engine.economy.has_default_cap = self._has_default_cap
+        persistent.track(engine.processes, engine.economy)
+        prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
+        compile_queue = stack.enter_context(
+            CompileQueue(engine.compiled_folder, prepare, host.compile_threads())
+        )
+        metrics = MetricsCollector(engine, startup.usage, startup.store)
+        dispatcher = RequestDispatcher(
+            engine,
+            journal,
+            compile_queue,
+            api_process.channel,
+            state=self._state.path,
+            persistent=persistent,
+            metrics=metrics,
+            catalog=ResourceCatalog(fleet),
+        )
+        for source in (api_process.channel.fileno(), compile_queue.fileno()):
+            engine.cell_pool.watch(source)
+        engine.announce()
+        for text in startup.recovered.warnings:
+            engine.warn(text)
+        if self._cluster is None:
+            dispatcher.ledgers.warn_if_replicated()
+        else:
+            dispatcher.ledgers.join()
+            dispatcher.rewards.enable_forwarding()
+            if engine.model_calls is not None and (name := self._cluster.get("name")):
+                engine.model_calls.tracing.node = str(name)
+        dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
+        return DaemonLoop(engine, dispatcher, api_process, startup)
 
     def _fleet(self, base: Path) -> FleetConfig:
         """Returns the engine's initial configuration, with the default account."""
@@ -252,94 +240,6 @@ class Daemon:
         return with_node_prefix(
             msgspec.structs.replace(fleet, node=self.config, accounts=(account,))
         )
-
-    def _serve(
-        self,
-        engine: AuctionEngine,
-        dispatcher: RequestDispatcher,
-        api_process: ApiProcess,
-        persistent: PersistentState,
-    ) -> None:
-        clock, cells = engine.clock, engine.cell_pool
-        next_epoch = clock.start_ns + EPOCH_NS
-        drain_deadline_ns = 0
-        while not self._is_drained(engine, drain_deadline_ns):
-            if self._stopping and not drain_deadline_ns:
-                with suppress(BlockingIOError):
-                    os.read(self._wakeup_read, 4_096)
-                if dispatcher.batches.quiesce():
-                    cells.unwatch(self._wakeup_read)
-                    has_vms = any(entry.vm for entry in engine.processes)
-                    timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
-                    drain_deadline_ns = self._clock.monotonic_ns() + timeout_ns
-                    dispatcher.drain()
-            now = self._clock.monotonic_ns()
-            is_idle = dispatcher.is_idle
-            wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
-            if engine.pauses.needs_poll:
-                wait_s = min(wait_s, PAUSE_POLL_S)
-            engine.poll(0 if dispatcher.batches.needs_poll else min(wait_s, IDLE_S))
-            if not cells.has_open:
-                raise InternalError("all worker processes have failed")
-            dispatcher.poll()
-            now = self._clock.monotonic_ns()
-            is_epoch_over = now >= next_epoch and not (is_idle and dispatcher.is_idle)
-            if is_epoch_over:
-                next_epoch = now - (now - next_epoch) % EPOCH_NS + EPOCH_NS
-                engine.end_epoch()
-                dispatcher.epoch()
-            dispatcher.ledgers.poll()
-            if self._commit(persistent, dispatcher):
-                cells.flush()
-                # Waking the API process for each event of a batch would slow down short jobs.
-                if api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle:
-                    api_process.channel.release()
-            api_process.flush()
-            api_process.sweep_uploads(dispatcher.processes)
-            self._notifier.heartbeat(lambda: status_line(engine, dispatcher.storage_error))
-            if api_process.needs_restart:
-                cells.unwatch(api_process.channel.fileno())
-                api_process.restart()
-                dispatcher.on_api_restart()
-                cells.watch(api_process.channel.fileno())
-
-    def _is_drained(self, engine: AuctionEngine, drain_deadline_ns: int) -> bool:
-        """Returns whether all commands have exited during shutdown, or the wait timed out."""
-        if not drain_deadline_ns or self._clock.monotonic_ns() > drain_deadline_ns:
-            return drain_deadline_ns > 0
-        return not any(
-            e.capabilities.graceful_stop and e.placed for e in engine.processes.current.values()
-        )
-
-    def _commit(
-        self, persistent: PersistentState, dispatcher: RequestDispatcher, *, force: bool = False
-    ) -> bool:
-        """Commits pending state and returns whether queued messages may be sent.
-
-        Raises:
-            NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
-        """
-        if (
-            dispatcher.storage_error is not None
-            and self._clock.monotonic_s() - self._tried_s < COMMIT_RETRY_S
-        ):
-            return False
-        try:
-            persistent.commit_if_due(force=force)
-        except NodeError as error:
-            if error.code != "MX2007":
-                raise
-            if dispatcher.storage_error is None:
-                _log.warning(
-                    "%s; rejecting new work until writes succeed (no data is lost)", error.message
-                )
-            dispatcher.on_commit_failed(error)
-            self._tried_s = self._clock.monotonic_s()
-            return False
-        if dispatcher.storage_error is not None:
-            _log.warning("the state database is writable again; accepting new work")
-        dispatcher.on_committed()
-        return True
 
 
 @contextmanager

@@ -6,15 +6,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, remove_stale_checkpoints
-from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.recovery import recover
-from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker, usage_account
 
@@ -24,10 +21,12 @@ if TYPE_CHECKING:
 
     from maxwell.api.state_dir import StateDirectory
     from maxwell.config import SponsorConfig
+    from maxwell.daemon.host import DaemonHost
+    from maxwell.daemon.storage.database import Store
     from maxwell.daemon.storage.recovery import RecoveryResult
+    from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.market.ledger import Ledger
     from maxwell.records.segments import RetentionPolicy
-    from maxwell.util.clock import Clock
 
 
 class StartupState(NamedTuple):
@@ -44,7 +43,7 @@ class StartupState(NamedTuple):
 def open_and_recover(
     stack: ExitStack,
     state: StateDirectory,
-    clock: Clock,
+    host: DaemonHost,
     *,
     opening_uj: int,
     budget_uj: int,
@@ -57,7 +56,7 @@ def open_and_recover(
     Args:
         stack: closes the opened resources.
         state: the state directory.
-        clock: the machine's clocks.
+        host: the machine.
         opening_uj: opening balance, minted on the first boot only.
         budget_uj: the `--budget` value, a total over all boots. Only the part that earlier boots
             have not minted is added to the default account.
@@ -68,10 +67,8 @@ def open_and_recover(
     Raises:
         NodeError: the database is unusable, or orphaned processes do not exit.
     """
-    meters = MeterFiles(state.path)
-    meters.kill_commands()  # A process that is frozen with cgroup v1 survives a plain SIGKILL.
-    kill_orphans(state.path)
-    store = Store(state.database, clock=clock)
+    meters = host.reclaim(state.path)
+    store = host.open_database(state.database)
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)

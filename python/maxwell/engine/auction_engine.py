@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
 from maxwell.config.cores import check_cores
-from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
-from maxwell.engine.cells.shared_memory import create_slots
+from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, cell_configs, derived_key
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
@@ -22,11 +21,12 @@ from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.idle_jobs import IdleJobs
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
-from maxwell.engine.core.temp_dirs import WorkDir, child_environment
+from maxwell.engine.core.temp_dirs import MARK_VARIABLE, WorkDir, child_environment
 from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess, Withdrawn
-from maxwell.engine.drivers.wasm.calibration import select_energy_model
+from maxwell.engine.drivers.wasm.calibration import check_idle_power
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
+from maxwell.engine.job_runtime import JobRuntime
 from maxwell.engine.kernel.ejection import EjectionMonitor
 from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.batch_queue import BatchQueue
@@ -93,6 +93,7 @@ class AuctionEngine(Engine):
         stack: receives the cleanup callbacks; the event loop decides when to close it.
         fleet: the node configuration and the initial processes.
         journal: receives events, warnings and process output.
+        runtime: runs the jobs; by default, on this machine.
         resolvers: custom resolvers by reward name.
         streams: standard streams for a single-process run; None provides no input.
         is_cancelled: returns whether the user has cancelled, to abort blocking waits.
@@ -110,6 +111,7 @@ class AuctionEngine(Engine):
         journal: Journal,
         *,
         clock: RunClock,
+        runtime: JobRuntime | None = None,
         resolvers: Mapping[str, Resolver] | None = None,
         streams: GuestStreams | None = None,
         is_cancelled: Callable[[], bool] = bool,
@@ -117,6 +119,7 @@ class AuctionEngine(Engine):
         recovered: RecoveredState | None = None,
     ) -> None:
         super().__init__(fleet, journal, clock, is_run=processes_max is None)
+        self._runtime = runtime or JobRuntime()
         # Each cell, command and attached process needs several descriptors.
         raise_descriptor_limit()
         config = fleet.node
@@ -125,12 +128,14 @@ class AuctionEngine(Engine):
         check_ports(fleet.processes)
         self.gpus = self._open_gpus(stack, is_cancelled)
         self._config_warnings = fleet_warnings(fleet)
-        self.model, idle_is_sure, learns_idle = select_energy_model(config, journal)
+        model = self._runtime.energy_model(config, journal.measuring)
+        self.model, idle_is_sure, learns_idle = check_idle_power(model, config, journal)
         self.energy = NodeEnergy(
             self.model,
             clock,
             learns_idle=learns_idle,
             by_hour=not self._is_run,
+            read_cpu=self._runtime.read_cpu,
             warn=lambda text: journal.warn(clock.elapsed_ns, text),
         )
         self.economy = Economy(
@@ -161,6 +166,7 @@ class AuctionEngine(Engine):
             self,
             fleet,
             self._workdir,
+            self._runtime.compiler_type,
             streams=streams,
             inputs=self.inputs,
             is_cancelled=is_cancelled,
@@ -173,7 +179,7 @@ class AuctionEngine(Engine):
         # A process that is placed again gets a new slot; slot 0 stays empty.
         capacity = 1 + 2 * (len(fleet.processes) if processes_max is None else processes_max)
         last_pid = 0 if recovered is None else recovered.last_pid
-        slots = create_slots(self._workdir.slots, capacity)
+        slots = self._runtime.create_slots(self._workdir.slots, capacity)
         self.processes = ProcessTable(slots, last_pid=last_pid)
         if not self._is_run:  # A run logs a sample of every process at each settlement.
             self._idle_jobs = IdleJobs(
@@ -183,7 +189,7 @@ class AuctionEngine(Engine):
         self.predictions = PredictionSubsystem(self, self._results, self._workdir.directory)
         for process in fleet.processes:
             self.add(process, admitted[process.name])
-        self.scheduler = self.cell_pool = self._make_cell_pool()
+        self.scheduler = self.cell_pool = self._runtime.cell_pool(clock, self.energy, config)
         stack.callback(self.cell_pool.close)
         self.placement = Placement(
             self,
@@ -251,13 +257,6 @@ class AuctionEngine(Engine):
         return self._workdir.directory
 
     # Initialization.
-
-    def _make_cell_pool(self) -> CellPool:
-        if self.config.scheduler == "freezer":
-            return CellPool(self.clock, self.energy)
-        from maxwell.engine.kernel.pool import KernelCellPool
-
-        return KernelCellPool(self.clock, self.energy, self.config)
 
     def _make_thermal(self) -> ThermalSubsystem | None:
         config = self._fleet.heat
@@ -359,6 +358,7 @@ class AuctionEngine(Engine):
 
         self.model_calls = GatewayManager(
             self,
+            self._runtime.gateway_process(self.clock.source),
             has_budget=self.config.budget_uj is not None,
             mode="fleet" if self._is_run else "node",
             find_transformer=self.inferences.find_transformer,
@@ -383,6 +383,7 @@ class AuctionEngine(Engine):
             reports=self._result_sockets,
             limits=self._limits,
             record_prefix=records,
+            fork_client=self._runtime.fork_client([MARK_VARIABLE], records),
             gpus=self._gpu_billing,
         )
         stack.callback(commands.close)
@@ -399,6 +400,7 @@ class AuctionEngine(Engine):
                 reports=self._result_sockets,
                 limits=self._limits,
                 record_prefix=records,
+                fork_client=self._runtime.fork_client([MARK_VARIABLE], records),
                 checkpoints=self._checkpoint_directory,
             )
             stack.callback(self.vms.close)

@@ -82,9 +82,11 @@ class DirectEngine(Engine):
         calls = None
         if spec.models or needs_gateway(spec, command.environ):
             from maxwell.engine.drivers.process.gateway_manager import GatewayManager
+            from maxwell.gateway.gateway_process import GatewayProcess
 
             calls = GatewayManager(
                 self,
+                GatewayProcess(self.clock.source),
                 has_budget=node.budget_uj is not None,
                 mode="command",
                 find_transformer=self._find_transformer,

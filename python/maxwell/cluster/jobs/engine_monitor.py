@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cgroup_limits import available_memory_bytes, group_limits
 from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
-from maxwell.vm.monitors.selection import has_vm_programs
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import NodeRow
+    from maxwell.cluster.jobs.host import MemberHost
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
@@ -33,7 +31,10 @@ SAMPLE_S_PER_PROCESS: Final = 0.002
 class EngineMonitor:
     """Polls the engine. `full_mw` is the node's power draw with all cores busy."""
 
-    def __init__(self, member: MemberContext, engine: EngineClient, full_mw: int) -> None:
+    def __init__(
+        self, member: MemberContext, engine: EngineClient, host: MemberHost, full_mw: int
+    ) -> None:
+        self._host = host
         self._member, self._engine, self._full_mw = member, engine, full_mw
         self._asked_ms: int | None = None
         self._exited: set[int] = set()
@@ -59,9 +60,7 @@ class EngineMonitor:
     async def poll_metrics(self) -> None:
         """Refreshes the figures of the next heartbeat, until cancelled."""
         reconciler = self._member.reconciler
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        memory_bytes = min(memory_bytes, group_limits().memory_bytes or memory_bytes)
-        reconciler.metrics = replace(reconciler.metrics, memory_bytes=memory_bytes)
+        reconciler.metrics = replace(reconciler.metrics, memory_bytes=self._host.memory_bytes())
         while True:
             self._asked_ms = self._member.now_ms()
             with suppress(MaxwellError):
@@ -73,7 +72,7 @@ class EngineMonitor:
                 ):
                     reconciler.request_heartbeat()
                 reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
-                reconciler.metrics = _with_metrics(reconciler.metrics, info, self._full_mw)
+                reconciler.metrics = self._with_metrics(reconciler.metrics, info)
             self._asked_ms = None
             await asyncio.sleep(METRICS_INTERVAL_S)
 
@@ -99,7 +98,7 @@ class EngineMonitor:
                 for p in processes
                 if p.outcome is None and p.pid not in self._exited
             }
-            self._member.reconciler.capacity.on_sample(loads, available_memory_bytes())
+            self._member.reconciler.capacity.on_sample(loads, self._host.available_memory_bytes())
             self._member.wake()
             if not processes:
                 with suppress(TimeoutError):
@@ -114,17 +113,16 @@ class EngineMonitor:
         row = self._member.jobs.get(process.name)
         return row is None or not row.batch or row.retry_delay_ns > 0
 
-
-def _with_metrics(before: NodeRow, info: messages.NodeInfo, full_mw: int) -> NodeRow:
-    node, headroom_mw = info.node, full_mw - info.cpu_power_mw
-    if node.power_cap_mw is not None:
-        headroom_mw = min(headroom_mw, node.power_cap_mw - node.power_mw)
-    return replace(
-        before,
-        cells=node.cells,
-        gpus=node.usable_gpus,
-        price_ppm=max(1_000_000, node.price_ppm),
-        headroom_mw=max(0, headroom_mw),
-        power_mw=node.power_mw,
-        runs_vms=before.runs_vms or has_vm_programs(),
-    )
+    def _with_metrics(self, before: NodeRow, info: messages.NodeInfo) -> NodeRow:
+        node, headroom_mw = info.node, self._full_mw - info.cpu_power_mw
+        if node.power_cap_mw is not None:
+            headroom_mw = min(headroom_mw, node.power_cap_mw - node.power_mw)
+        return replace(
+            before,
+            cells=node.cells,
+            gpus=node.usable_gpus,
+            price_ppm=max(1_000_000, node.price_ppm),
+            headroom_mw=max(0, headroom_mw),
+            power_mw=node.power_mw,
+            runs_vms=before.runs_vms or self._host.runs_vms(),
+        )

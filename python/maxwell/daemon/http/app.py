@@ -123,6 +123,42 @@ class ClusterService(NamedTuple):
 JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
 
 
+class NodeApi:
+    """The request handlers and background tasks of an API process, without its listeners.
+
+    Args:
+        engine: the engine's client.
+        logs: the directory of process logs.
+        join_cluster: None for a standalone node.
+    """
+
+    def __init__(self, engine: EngineClient, logs: Path, join_cluster: JoinCluster | None) -> None:
+        self._engine = engine
+        self._history = History(engine)
+        uploads = UploadStore(logs.with_name(UPLOADS_DIR), engine.clock)
+        uploads.remove_partial()
+        self._cluster = join_cluster and join_cluster(engine, self._history, logs, uploads)
+        if self._cluster is None:
+            self._app: ASGIApp = App(Handlers(engine, self._history, logs, uploads))
+        else:
+            self._app = self._cluster.app
+
+    def app(self, *, owner_only: bool) -> ASGIApp:
+        """Returns the application for a listener; see `GrantAuthMiddleware`."""
+        router = None if self._cluster is None else self._cluster.grant_router
+        aliased = JobAliasMiddleware(self._app)
+        return GrantAuthMiddleware(aliased, owner_only=owner_only, router=router)
+
+    async def run(self) -> None:
+        """Runs the background tasks until the engine has stopped."""
+        async with asyncio.TaskGroup() as tasks:
+            history_task = tasks.create_task(self._history.run())
+            if self._cluster is not None:
+                tasks.create_task(self._cluster.run)
+            await self._engine.ended.wait()
+            history_task.cancel()
+
+
 def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
     if isinstance(error, HTTPException):
         request_line = f"{scope['method']} {scope['path'][:200]}"
@@ -209,22 +245,9 @@ async def serve(
     engine = EngineClient(
         RpcChannel(link, cast("type[EngineMessage]", EngineMessage)), SYSTEM_CLOCK
     )
-    history = History(engine)
-    logs = Path(setup.logs)
-    uploads = UploadStore(logs.with_name(UPLOADS_DIR), engine.clock)
-    uploads.remove_partial()
-    membership = None
-    if join_cluster is None:
-        app: ASGIApp = App(Handlers(engine, history, logs, uploads))
-    else:
-        membership = join_cluster(engine, history, logs, uploads)
-        app = membership.app
-    router = None if membership is None else membership.grant_router
+    api = NodeApi(engine, Path(setup.logs), join_cluster)
     owners = socket.socket(fileno=setup.socket)
-    for_owners, for_others = (
-        GrantAuthMiddleware(JobAliasMiddleware(app), owner_only=owner_only, router=router)
-        for owner_only in (True, False)
-    )
+    for_owners, for_others = api.app(owner_only=True), api.app(owner_only=False)
     servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
     if setup.tcp is not None:
         listener = socket.socket(fileno=setup.tcp)
@@ -237,8 +260,4 @@ async def serve(
         for serving in servers:
             tasks.create_task(serving)
         tasks.create_task(asyncio.to_thread(load_parser))
-        history_task = tasks.create_task(history.run())
-        if membership is not None:
-            tasks.create_task(membership.run)
-        await engine.ended.wait()
-        history_task.cancel()
+        tasks.create_task(api.run())

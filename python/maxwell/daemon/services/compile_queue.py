@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
@@ -14,6 +13,7 @@ from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+    from concurrent.futures import Executor
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
@@ -60,18 +60,18 @@ class CompileQueue:
     Args:
         directory: the node's private directory for compiled code.
         prepare: prepares workloads with their drivers; see `Driver.prepare`.
+        pool: compiles the modules. The queue shuts it down.
 
     Attributes:
         has_stale_artifacts: whether changed or evicted modules have left compiled code for `sweep`
             to delete.
     """
 
-    def __init__(self, directory: Path, prepare: Prepare) -> None:
+    def __init__(self, directory: Path, prepare: Prepare, pool: Executor) -> None:
         self._directory = directory
         self.has_stale_artifacts = False
         self._prepare = prepare
-        self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
-        self._pool.submit(int)  # Starts the first thread, before jobs can use up the process limit.
+        self._pool = pool
         self._vm_pool = BackgroundPool()
         """Separate threads, because an image build takes minutes."""
         self._done = ResultQueue[CompileResult]()

@@ -166,6 +166,7 @@ class Store:
     Args:
         path: the database file. The caller must lock its directory.
         clock: the clock of the node that owns the database.
+        connection_type: the class through which the file is accessed.
         migrations: overrides the schema migrations, for tests.
         is_read: whether the database is only read, in which case a daemon may be using it.
         keeps_version: whether to leave an older database unmigrated, so that the release that
@@ -185,6 +186,7 @@ class Store:
         path: Path,
         *,
         clock: Clock = SYSTEM_CLOCK,
+        connection_type: type[sqlite3.Connection] = sqlite3.Connection,
         migrations: Sequence[Callable[[sqlite3.Connection], None]] = MIGRATIONS,
         is_read: bool = False,
         keeps_version: bool = False,
@@ -202,7 +204,9 @@ class Store:
             if not is_read and path.is_file():
                 with suppress(OSError):  # A database copied into place may be world-readable.
                     path.chmod(path.stat().st_mode & 0o600)
-            self._connection = sqlite3.connect(path, isolation_level=None, timeout=0)
+            self._connection = sqlite3.connect(
+                path, isolation_level=None, timeout=0, factory=connection_type
+            )
             try:
                 self._open(migrations, is_read=is_read, keeps_version=keeps_version)
             except BaseException:

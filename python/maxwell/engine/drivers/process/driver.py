@@ -41,7 +41,6 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
-from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.executor.handle import NO_CEILING_NS
 from maxwell.executor.process_tree import parent_pid
 from maxwell.executor.usage_file import usage_path
@@ -63,6 +62,7 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 
 SUPERVISOR_EXIT_TIMEOUT_S: Final = 0.1
 """How long to wait for a supervisor to exit before retrying in a later epoch."""
@@ -127,6 +127,7 @@ class ProcessDriver(CommandDriver):
         calls: meters the commands' model calls.
         reports: receives the results that commands report.
         limits: repeats the starts that fail at one of the host's limits.
+        fork_client: starts the supervisors. The driver closes it.
         record_prefix: the path prefix of the commands' crash records; empty for none.
         gpus: bills the commands' cards.
     """
@@ -140,6 +141,7 @@ class ProcessDriver(CommandDriver):
         calls: GatewayManager,
         reports: ResultSockets,
         limits: HostLimits,
+        fork_client: ForkClient,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
         gpus: GpuBilling | None = None,
@@ -162,7 +164,7 @@ class ProcessDriver(CommandDriver):
         self._settling: set[int] = set()
         """The exited commands whose last model calls or GPU readings have yet to be billed."""
         self._selector = selectors.EpollSelector()
-        self._fork_client = ForkClient([MARK_VARIABLE], usage_prefix=record_prefix)
+        self._fork_client = fork_client
 
     @property
     def poll_fd(self) -> int | None:

@@ -18,7 +18,6 @@ from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
 from maxwell.gateway.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.environment import gateway_key, job_prefix
-from maxwell.gateway.gateway_process import GatewayProcess
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.engine.drivers.process.model_call_refusals import Mode
     from maxwell.gateway.billing_ipc import ServedTransformer
+    from maxwell.gateway.gateway_process import GatewayProcess
 
 CALLERS_MAX: Final = 1_000
 """Number of exited commands whose original environment is remembered."""
@@ -40,6 +40,7 @@ class GatewayManager(Subsystem):
 
     Args:
         engine: the engine.
+        process: the gateway process, which this object closes.
         has_budget: whether the energy budget is fixed, in which case call energy is charged.
         mode: whether the engine runs a standalone command, a fleet or a node.
         find_transformer: returns the store directory of a command's model, given its name, or None
@@ -53,6 +54,7 @@ class GatewayManager(Subsystem):
     def __init__(
         self,
         engine: EngineContext,
+        process: GatewayProcess,
         *,
         has_budget: bool,
         mode: Mode,
@@ -68,7 +70,7 @@ class GatewayManager(Subsystem):
         self.journal = engine.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
-        self.gateway_process = GatewayProcess(engine.clock.source)
+        self.gateway_process = process
         self.tracing = CallTracing(engine.clock.source, engine.warn)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""

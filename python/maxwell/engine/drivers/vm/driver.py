@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
+    from maxwell.executor.fork_client import ForkClient
     from maxwell.vm.launch import PreparedVm
 
 HOLD_TIMEOUTS_NS: Final = {"move": 60 * NS_PER_S, "shutdown": 45 * NS_PER_S}
@@ -113,6 +114,7 @@ class VmDriver(ProcessDriver):
         calls: GatewayManager,
         reports: ResultSockets,
         limits: HostLimits,
+        fork_client: ForkClient,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
         checkpoints: Callable[[], Path],
@@ -124,6 +126,7 @@ class VmDriver(ProcessDriver):
             calls=calls,
             reports=reports,
             limits=limits,
+            fork_client=fork_client,
             inputs=inputs,
             record_prefix=record_prefix,
         )

@@ -152,15 +152,16 @@ def lower_cached_idle(idle_power_mw: int) -> None:
     store_measurement(KIND, key, msgspec.structs.replace(cached, fitted=fitted))
 
 
-def select_energy_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
-    """Selects the energy model at node startup.
+def check_idle_power(
+    model: EnergyModel, config: NodeConfig, journal: Journal
+) -> tuple[EnergyModel, bool, bool]:
+    """Measures the idle power again if the model's would use up the node's power cap.
 
     Returns:
         A tuple of the model and two flags. The first flag is true if the idle power is reliable
         enough to reject a power cap below it. The second is true if the idle power may be revised
         downward.
     """
-    model = energy_model(config, cells=config.cells, on_measure=journal.measuring)
     learns_idle = model.provenance == "silicon" and config.idle_power_mw is None
     cap_mw = config.power_mw
     if cap_mw is None or cap_mw > model.idle_power_mw or not learns_idle:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
+    from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.stdin import StdinSubsystem
 
@@ -33,6 +33,7 @@ class WasmDriver(Driver):
         engine: the engine.
         fleet: the node configuration and the initial processes.
         workdir: holds compiled code and, in deterministic mode, copies of writable directories.
+        compiler_type: validates and compiles the modules.
         streams: the caller's standard streams, in a single-process run.
         inputs: standard input supplied by daemon clients.
         is_cancelled: returns whether to abort copying a directory.
@@ -45,6 +46,7 @@ class WasmDriver(Driver):
         engine: EngineContext,
         fleet: FleetConfig,
         workdir: WorkDir,
+        compiler_type: type[ModuleCompiler],
         *,
         streams: GuestStreams | None,
         inputs: StdinSubsystem | None,
@@ -53,6 +55,7 @@ class WasmDriver(Driver):
         self._engine = engine
         self._fleet = fleet
         self._workdir = workdir
+        self._compiler_type = compiler_type
         self._streams = streams
         self._inputs = inputs
         # `prepare` may run on another thread, so only `probe` writes warnings to the journal.
@@ -67,7 +70,7 @@ class WasmDriver(Driver):
 
     def _make_admissions(self, warn: Callable[[str], None] | None) -> ModuleCompiler:
         environ = child_environment()
-        return ModuleCompiler(
+        return self._compiler_type(
             self._workdir.directory,
             cache_dir(environ),
             environ,

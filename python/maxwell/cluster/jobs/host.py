@@ -1,0 +1,38 @@
+"""A cluster member's access to its machine and to NATS."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from maxwell.cgroup_limits import available_memory_bytes, group_limits
+from maxwell.cluster.transport.connection import connect
+from maxwell.vm.monitors.selection import has_vm_programs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.cluster.transport.connection import Client
+
+
+class MemberHost:
+    """This machine. A subclass can put the same member on another kind, such as a simulated one."""
+
+    async def connect(
+        self, url: str, name: str, *, on_denied: Callable[[str], None], log: Callable[[str], None]
+    ) -> Client:
+        """Connects to NATS; see `maxwell.cluster.transport.connection.connect`."""
+        return await connect(url, name, on_denied=on_denied, log=log)
+
+    def memory_bytes(self) -> int:
+        """Returns the memory that the node may use."""
+        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        return min(memory_bytes, group_limits().memory_bytes or memory_bytes)
+
+    def available_memory_bytes(self) -> int:
+        """Returns the memory that new jobs can use now."""
+        return available_memory_bytes()
+
+    def runs_vms(self) -> bool:
+        """Returns whether the programs that VMs need are installed."""
+        return has_vm_programs()

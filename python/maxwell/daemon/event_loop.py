@@ -1,0 +1,168 @@
+"""The iterations of a running daemon.
+
+One loop owns all state. It waits for cells, the API process, compile results and the end of the
+epoch; an idle node runs no epochs. Each iteration commits state before sending messages to cells or
+clients.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.core.process_state import NODE_SHUTDOWN
+from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
+from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
+from maxwell.errors import InternalError, NodeError
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from maxwell.daemon.api_process_supervisor import ApiProcess
+    from maxwell.daemon.services.request_dispatcher import RequestDispatcher
+    from maxwell.daemon.startup import StartupState
+    from maxwell.engine.auction_engine import AuctionEngine
+
+DRAIN_TIMEOUT_NS: Final = 7_000_000_000
+"""Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
+VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS_PER_S
+"""Shutdown timeout with VMs: time for their snapshots, then a grace period for those that fail."""
+IDLE_S: Final = 1.0
+"""Wake-up interval of an idle node."""
+PAUSE_POLL_S: Final = 0.005
+"""Wake-up interval while a cell is about to freeze or thaw a job for a client."""
+COMMIT_RETRY_S: Final = 0.5
+"""Interval between commit retries while the disk is full."""
+
+_log = logging.getLogger(__name__)
+
+
+class DaemonLoop:
+    """Advances a booted daemon. Call `wait_s` and `step` until `is_drained`, then `shut_down`."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        dispatcher: RequestDispatcher,
+        api_process: ApiProcess,
+        stores: StartupState,
+    ) -> None:
+        self.engine: Final = engine
+        self.dispatcher: Final = dispatcher
+        self.api_process: Final = api_process
+        self._stores = stores
+        self._clock = engine.clock.source
+        self._next_epoch_ns = engine.clock.start_ns + EPOCH_NS
+        self._was_idle = False
+        self._drain_deadline_ns: int | None = None
+        self._tried_s = 0.0
+        engine.commit = lambda: self._commit(force=True)
+
+    def wait_s(self) -> float:
+        """Returns how long the next step may wait for input."""
+        self._was_idle = self.dispatcher.is_idle
+        if self.dispatcher.batches.needs_poll:
+            return 0
+        wait_s = IDLE_S
+        if not self._was_idle:
+            wait_s = max(0, self._next_epoch_ns - self._clock.monotonic_ns()) / NS_PER_S
+        return min(wait_s, PAUSE_POLL_S if self.engine.pauses.needs_poll else IDLE_S)
+
+    def step(self, wait_s: float) -> None:
+        """Waits for input, handles it, commits, and sends the resulting messages.
+
+        Raises:
+            MaxwellError: the database is unwritable, or an invariant was violated.
+        """
+        engine, dispatcher, api_process = self.engine, self.dispatcher, self.api_process
+        cells = engine.cell_pool
+        engine.poll(wait_s)
+        if not cells.has_open:
+            raise InternalError("all worker processes have failed")
+        dispatcher.poll()
+        now_ns = self._clock.monotonic_ns()
+        is_epoch_over = now_ns >= self._next_epoch_ns and not (
+            self._was_idle and dispatcher.is_idle
+        )
+        if is_epoch_over:
+            self._next_epoch_ns = now_ns - (now_ns - self._next_epoch_ns) % EPOCH_NS + EPOCH_NS
+            engine.end_epoch()
+            dispatcher.epoch()
+        dispatcher.ledgers.poll()
+        if self._commit():
+            cells.flush()
+            # Waking the API process for each event of a batch would slow down short jobs.
+            if api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle:
+                api_process.channel.release()
+        api_process.flush()
+        api_process.sweep_uploads(dispatcher.processes)
+        if api_process.needs_restart:
+            cells.unwatch(api_process.channel.fileno())
+            api_process.restart()
+            dispatcher.on_api_restart()
+            cells.watch(api_process.channel.fileno())
+
+    def drain(self) -> None:
+        """Begins or continues a graceful shutdown. Call it before each further step."""
+        if self._drain_deadline_ns is None and self.dispatcher.batches.quiesce():
+            has_vms = any(entry.vm for entry in self.engine.processes)
+            timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
+            self._drain_deadline_ns = self._clock.monotonic_ns() + timeout_ns
+            self.dispatcher.drain()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether all commands have exited during shutdown, or the wait timed out."""
+        if self._drain_deadline_ns is None:
+            return False
+        entries = self.engine.processes.current.values()
+        return self._clock.monotonic_ns() > self._drain_deadline_ns or not any(
+            entry.capabilities.graceful_stop and entry.placed for entry in entries
+        )
+
+    def shut_down(self) -> None:
+        """Stops the remaining jobs, and commits their charges.
+
+        Raises:
+            NodeError: the database is unwritable. The next boot recovers from the meters.
+        """
+        dispatcher, stores = self.dispatcher, self._stores
+        if dispatcher.storage_error is not None:
+            raise dispatcher.storage_error
+        self.engine.stop(NODE_SHUTDOWN)
+        dispatcher.close()
+        stores.audit_log.stop()
+        stores.persistent.commit_if_due(force=True)
+        dispatcher.ledgers.close()
+        self.api_process.channel.release()
+        stores.persistent.fence.sync(force=True)
+        stores.meters.close()
+
+    def _commit(self, *, force: bool = False) -> bool:
+        """Commits pending state and returns whether queued messages may be sent.
+
+        Raises:
+            NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
+        """
+        dispatcher = self.dispatcher
+        if (
+            dispatcher.storage_error is not None
+            and self._clock.monotonic_s() - self._tried_s < COMMIT_RETRY_S
+        ):
+            return False
+        try:
+            self._stores.persistent.commit_if_due(force=force)
+        except NodeError as error:
+            if error.code != "MX2007":
+                raise
+            if dispatcher.storage_error is None:
+                _log.warning(
+                    "%s; rejecting new work until writes succeed (no data is lost)", error.message
+                )
+            dispatcher.on_commit_failed(error)
+            self._tried_s = self._clock.monotonic_s()
+            return False
+        if dispatcher.storage_error is not None:
+            _log.warning("the state database is writable again; accepting new work")
+        dispatcher.on_committed()
+        return True
