@@ -30,7 +30,7 @@ VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS
 IDLE_S: Final = 1.0
 """Wake-up interval of an idle node."""
 PAUSE_POLL_S: Final = 0.005
-"""Wake-up interval while a cell is about to freeze or thaw a job for a client."""
+"""Wake-up interval while a cell is about to freeze or thaw a job, or a reply is partly sent."""
 COMMIT_RETRY_S: Final = 0.5
 """Interval between commit retries while the disk is full."""
 
@@ -66,7 +66,8 @@ class DaemonLoop:
         wait_s = IDLE_S
         if not self._was_idle:
             wait_s = max(0, self._next_epoch_ns - self._clock.monotonic_ns()) / NS_PER_S
-        return min(wait_s, PAUSE_POLL_S if self.engine.pauses.needs_poll else IDLE_S)
+        needs_poll = self.engine.pauses.needs_poll or self.api_process.channel.needs_poll
+        return min(wait_s, PAUSE_POLL_S if needs_poll else IDLE_S)
 
     def step(self, wait_s: float) -> None:
         """Waits for input, handles it, commits, and sends the resulting messages.
