@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.cluster.node_api_models import ClusterNode, drain, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from support.program import HANG_S, await_true, children_of
+from support.node_process import NodeProcess
+from support.program import await_true, children_of
 
 URGENT = 0.51
 """Just above the default urgency, so that a job starts even if every core is busy."""
 
 
-class Member:
+class Member(NodeProcess):
     """A cluster node subprocess.
 
     Args:
@@ -40,29 +38,21 @@ class Member:
         has_page: bool = False,
         inside: tuple[str, ...] = (),
     ) -> None:
-        self.state = state
-        self.name = state.name
         web_options = ["--port", "0"] if has_page else ["--no-web-ui"]
-        self._argv = [*inside, sys.executable, "-m", "maxwell"]
-        self._argv += ["up", "--state", str(state), *web_options, "--cells", "1", "--join", url]
-        self._argv += ["--name", state.name]
+        cluster_options = ("--join", url, "--name", state.name)
+        super().__init__(state, *web_options, "--cells", "1", *cluster_options, inside=inside)
         self._options = options or ("--budget", "100kJ")
-        self._log = state.with_suffix(".log")
 
     def start(self, *options: str) -> None:
         """Starts the node, with `options` instead of its usual ones if there are any."""
-        argv = [*self._argv, *(options or self._options)]
-        with self._log.open("ab") as log:
-            self.process = subprocess.Popen(argv, stderr=log, process_group=0)
+        super().start(*(options or self._options))
         self.client: SyncNode = connect_sync(self.state)
 
     def await_joined(self) -> None:
         await_true(f"{self.name} has joined", self._has_joined)
 
     def _has_joined(self) -> bool:
-        assert self.process.poll() is None, self._log.read_text()
-        connection = read_connection_info(self.state)
-        if connection is None or connection.pid != self.process.pid:
+        if not self.is_ready():
             return False
         return any(node.is_here and node.state == "up" for node in self.nodes().values())
 
@@ -79,15 +69,11 @@ class Member:
                 os.kill(pid, number)
 
     def kill(self) -> None:
-        self.client.close()
-        self.process.kill()
-        self.process.wait(HANG_S)
+        self.stop(signal.SIGKILL)
 
-    def stop(self) -> None:
+    def stop(self, number: int = signal.SIGTERM) -> int:
         self.client.close()
-        if self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            self.process.wait(HANG_S)
+        return super().stop(number)
 
 
 def set_draining(members: list[Member], *names: str, on: bool) -> None:

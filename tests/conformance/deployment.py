@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from conformance.job import toml_table
-from maxwell.api.state_dir import read_connection_info
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from support.node_process import NodeProcess
 from support.program import HANG_S, CliResult, assert_no_traceback, await_true, environment
 
 CORE_POWER_MW = 5_000
@@ -80,7 +80,7 @@ def output_of(*arguments: object, **options) -> str:
     return done.out.decode()
 
 
-class Daemon:
+class Daemon(NodeProcess):
     """A `maxwell up` process. `node` overrides `[node]` settings; None removes one.
 
     `tables` is appended to its configuration file.
@@ -95,35 +95,16 @@ class Daemon:
         tables: str = "",
     ) -> None:
         self.environ = environ
-        self.state = state
-        self.name = state.name
         self.log = state.with_suffix(".log")
         config = state.with_suffix(".toml")
         node = {"cells": 1, "core_power": f"{CORE_POWER_MW} mW", **(node or {})}
         node = {key: value for key, value in node.items() if value is not None}
         config.write_text(toml_table("[node]", node) + tables)
-        self._arguments = ("up", config, "--state", state, "--no-web-ui", *options)
-
-    @staticmethod
-    def launch(arguments: list[str], environ: dict[str, str], log: Path) -> subprocess.Popen:
-        """Starts the process. In the node image, `systemd_plugin` replaces this method."""
-        with log.open("ab") as file:
-            return spawn(*arguments, stdout=file, stderr=file, process_group=0, environ=environ)
+        super().__init__(state, config, "--no-web-ui", *options, log=self.log)
 
     def start(self) -> None:
-        arguments = list(map(str, self._arguments))
-        self.process = self.launch(arguments, clean_environment(self.environ), self.log)
-
-    def await_ready(self) -> None:
-        def is_ready() -> bool:
-            assert self.process.poll() is None, self.log.read_text()
-            card = read_connection_info(self.state)
-            return card is not None and card.pid == self.process.pid
-
-        await_true(f"{self.name} accepts requests", is_ready)
-
-    def stop(self, number: int = signal.SIGTERM) -> None:
-        terminate(self.process, number)
+        self._environ = clean_environment(self.environ)
+        super().start()
 
     def restart(self, number: int) -> None:
         self.stop(number)

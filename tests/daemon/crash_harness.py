@@ -7,7 +7,6 @@ import os
 import random
 import signal
 import sqlite3
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -17,7 +16,6 @@ import numpy as np
 from gateway.provider import Provider
 from inference.fleet_helpers import MACS, guest, inputs, network
 from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import read_connection_info
 from maxwell.audit.run import audit_folder
 from maxwell.client.submission import Terms
 from maxwell.client.sync import connect_sync
@@ -28,7 +26,8 @@ from maxwell.proofs import Model
 from maxwell.proofs.model_store import ModelStore
 from maxwell.records.segments import list_segments
 from support.guests import program, wasm, write
-from support.program import HANG_S, await_true, events_so_far
+from support.node_process import NodeProcess
+from support.program import await_true, events_so_far
 
 PRIME_REWARD = 1_000
 INFERENCE_REWARD = 20_000_000
@@ -102,11 +101,10 @@ def read_lines(path: Path) -> list[str]:
     return path.read_text("utf-8").splitlines() if path.exists() else []
 
 
-class CrashHarness:
+class CrashHarness(NodeProcess):
     """Starts, loads and kills a daemon, then checks its persisted state."""
 
     def __init__(self, folder: Path, provider: Provider, seed: int) -> None:
-        self.state = folder / "node"
         self._folder = folder
         self._provider = provider
         self._ended: dict[int, dict[str, str]] = {}
@@ -125,13 +123,14 @@ class CrashHarness:
             f'model = "digits"\ninputs = "x.npy"\npays = "{INFERENCE_REWARD} uJ"\n'
         )
         np.save(folder / "x.npy", inputs(ORDERS))
-        self._environ = {
+        environ = {
             **os.environ,
             **provider.environ,
             "MAXWELL_DATA_DIR": str(folder / "data"),
         }
         self._random = random.Random(seed)
-        self._process: subprocess.Popen[bytes] | None = None
+        options = (file, "--no-web-ui", "--cells", "1")
+        super().__init__(folder / "node", *options, log=folder / "log", environ=environ)
 
     @property
     def _url(self) -> str:
@@ -139,26 +138,11 @@ class CrashHarness:
 
     def start(self) -> None:
         self._boots += 1
-        file = str(self._folder / "node.toml")
-        argv = [sys.executable, "-m", "maxwell", "up", file, "--state", str(self.state)]
-        with (self._folder / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                [*argv, "--no-web-ui", "--cells", "1"],
-                env=self._environ,
-                stderr=log,
-            )
+        super().start()
 
     @property
     def log(self) -> str:
-        return (self._folder / "log").read_text()
-
-    def await_ready(self) -> None:
-        assert self._process is not None
-        end = time.monotonic() + HANG_S
-        while (info := read_connection_info(self.state)) is None or info.pid != self._process.pid:
-            assert self._process.poll() is None, f"{self._process.returncode}: {self.log[-9_000:]}"
-            assert time.monotonic() < end, self.log
-            time.sleep(0.005)
+        return self._log.read_text()
 
     def load(self) -> None:
         """Submits jobs that run forever and restart after a crash."""
@@ -213,17 +197,15 @@ class CrashHarness:
                 and paths >= {"/v1/models", "/v1/chat/completions"}
             )
 
-        await_true("every kind of job has been billed", has_all, while_runs=self._process)
+        await_true("every kind of job has been billed", has_all, while_runs=self.process)
 
     def kill(self, *, in_recovery: bool) -> None:
         """Sends SIGKILL at a random time during startup or normal operation."""
-        assert self._process is not None
         if not in_recovery:
             self.await_ready()
         # Sometimes run long enough for a model call to complete.
         time.sleep(self._random.uniform(0, self._random.choice([0.3, 0.7, 2])))
-        self._process.send_signal(signal.SIGKILL)
-        self._process.wait()
+        super().stop(signal.SIGKILL)
         self._collect_exits()
 
     def cut_power(self) -> None:
@@ -240,9 +222,7 @@ class CrashHarness:
                     os.truncate(path, min(path.stat().st_size, value[f"{name}_at"]))
 
     def stop(self) -> None:
-        assert self._process is not None
-        self._process.terminate()
-        assert self._process.wait(HANG_S) == 0, self.log
+        assert super().stop() == 0, self.log
         self._collect_exits()
 
     def _collect_exits(self) -> None:
@@ -258,9 +238,8 @@ class CrashHarness:
         return sum(int(record[field]) for record in records)
 
     def close(self) -> None:
-        if self._process is not None and self._process.poll() is None:
-            self._process.kill()
-            self._process.wait()
+        if self._boots:
+            super().stop(signal.SIGKILL)
 
     def verify(self) -> int:
         """Checks ledger invariants from the files on disk; returns the paid result count."""
