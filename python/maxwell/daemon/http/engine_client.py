@@ -154,11 +154,11 @@ class EngineClient:
         # The engine may still answer a previous API process, so never reuse its request IDs.
         self._request_ids = count(clock.monotonic_ns())
         self._callbacks: dict[int, Callable[[Result], None]] = {}
-        self._waiting: set[asyncio.Future[Result]] = set()
-        self._watches: dict[int, set[ProcessWatch]] = {}
+        self._waiting: dict[asyncio.Future[Result], None] = {}
+        self._watches: dict[int, dict[ProcessWatch, None]] = {}
         self._expected: dict[str, ProcessWatch | None] = {}
         """Watches for submissions in flight, by process name."""
-        self._feeds: set[EventQueue] = set()
+        self._feeds: dict[EventQueue, None] = {}
         self._encode = msgspec.json.Encoder().encode
         self._will_flush = False
         self._is_full = False
@@ -209,7 +209,7 @@ class EngineClient:
             watch = ProcessWatch(response.processes[0])
             watches.append(watch)
             if not watch.has_ended:
-                self._watches.setdefault(watch.process.pid, set()).add(watch)
+                self._watches.setdefault(watch.process.pid, {})[watch] = None
 
         try:
             await self._request(GetProcess(name), ProcessList, begin)
@@ -232,7 +232,7 @@ class EngineClient:
             if latest.attempts.first_pid == (exited.attempts.first_pid or exited.pid):
                 watch.process = latest
                 if not watch.has_ended:
-                    self._watches.setdefault(latest.pid, set()).add(watch)
+                    self._watches.setdefault(latest.pid, {})[watch] = None
 
         if exited.restart != "never":
             with suppress(MaxwellError):  # The record has expired, or the engine has stopped.
@@ -242,18 +242,18 @@ class EngineClient:
     def unwatch(self, watch: ProcessWatch) -> None:
         """Cancels a process watch."""
         pid = watch.process.pid
-        watches = self._watches.get(pid, set())
-        watches.discard(watch)
+        watches = self._watches.get(pid, {})
+        watches.pop(watch, None)
         if not watches:
             self._watches.pop(pid, None)
 
     def subscribe(self, feed: EventQueue) -> None:
         """Delivers engine events to `feed` until `unsubscribe` is called."""
-        self._feeds.add(feed)
+        self._feeds[feed] = None
         self._update_sampling(feed, on=True)
 
     def unsubscribe(self, feed: EventQueue) -> None:
-        self._feeds.discard(feed)
+        self._feeds.pop(feed, None)
         self._update_sampling(feed, on=False)
 
     def close(self) -> None:
@@ -291,12 +291,12 @@ class EngineClient:
             waiting.set_result(result)
 
         self._callbacks[number] = callback
-        self._waiting.add(waiting)
+        self._waiting[waiting] = None
         self._put(RpcRequest(number, operation, REQUEST_GRANT.get()))
         try:
             result = await waiting
         finally:
-            self._waiting.discard(waiting)
+            del self._waiting[waiting]
         if isinstance(result, ErrorResult):
             raise MaxwellError(result.message, code=result.code, hint=result.hint)
         assert isinstance(result, kind), f"{type(operation).__name__}: {type(result).__name__}"
@@ -351,7 +351,7 @@ class EngineClient:
                     self.on_change(change)
                 if change.process.name in self._expected and change.change == "submitted":
                     watch = self._expected[change.process.name] = ProcessWatch(change.process)
-                    self._watches.setdefault(change.process.pid, set()).add(watch)
+                    self._watches.setdefault(change.process.pid, {})[watch] = None
                 if change.change == "ended":
                     for watch in self._watches.pop(change.process.pid, ()):
                         watch.process = change.process
