@@ -1,0 +1,1 @@
+"""A deterministic simulation of real nodes; see "Simulation" in CONTRIBUTING.md."""

@@ -1,0 +1,103 @@
+"""Runs seeds: `python -m simulation 7`, or `1-1000`, or `1-10,42`.
+
+The last line is a hash of all traces. With a single seed, the trace is printed too.
+"""
+
+import argparse
+import gc
+import hashlib
+import multiprocessing
+import os
+import sys
+import traceback
+from collections import Counter
+from typing import NamedTuple
+
+from simulation.seeds import EXPECTED_FAILURES, run_seed
+from simulation.world import ViolationError, World
+
+
+class Outcome(NamedTuple):
+    seed: int
+    digest: str
+    failure: str
+    totals: Counter
+    faults: Counter
+    expected: Counter
+
+
+def simulate(seed, on_note=None):
+    world, failure = World(seed, tolerated=EXPECTED_FAILURES, on_note=on_note), ""
+    try:
+        world.run(run_seed)
+    except ViolationError as error:
+        failure = str(error)
+    except Exception:
+        failure = traceback.format_exc()
+    jobs = list(world.all_jobs())
+    totals = Counter(
+        jobs=len(jobs),
+        attempts=sum(len(job.attempts) for job in jobs),
+        calls=sum(len(attempt.calls) for job in jobs for attempt in job.attempts),
+        faults=world.counts.total(),
+        seconds=world.loop.time(),
+    )
+    return Outcome(seed, world.digest, failure, totals, world.counts, Counter([*world.expected]))
+
+
+def parse_seeds(text):
+    seeds = []
+    for part in text.split(","):
+        first, dash, last = part.partition("-")
+        last = last if dash else first
+        if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last)):
+            raise argparse.ArgumentTypeError(f"expected a seed or a range such as 1-100: {part!r}")
+        seeds += range(int(first), int(last) + 1)
+    return seeds
+
+
+def outcomes(seeds, workers):
+    if len(seeds) == 1:
+        yield simulate(seeds[0], print)
+    elif workers == 1:
+        yield from map(simulate, seeds)
+    else:
+        with multiprocessing.get_context("fork").Pool(workers) as pool:
+            yield from pool.imap(simulate, seeds)
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m simulation", description=__doc__)
+    parser.add_argument("seeds", type=parse_seeds)
+    parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
+    arguments = parser.parse_args()
+    if sys.flags.hash_randomization or os.environ.get("PYTHONHASHSEED", "0") != "0":
+        # The order of sets of strings must be the same in every process.
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    gc.freeze()
+    digest, failed, count = hashlib.sha256(), [], len(arguments.seeds)
+    totals, faults, expected = Counter(), Counter(), Counter()
+    for outcome in outcomes(arguments.seeds, arguments.workers):
+        digest.update(outcome.digest.encode())
+        totals, faults = totals + outcome.totals, faults + outcome.faults
+        expected += outcome.expected
+        if outcome.failure:
+            failed.append(outcome.seed)
+            print(f"seed {outcome.seed} failed: {outcome.failure}", flush=True)
+    print(
+        f"per seed: {totals['jobs'] / count:.1f} jobs, {totals['attempts'] / count:.1f} attempts, "
+        f"{totals['calls'] / count:.1f} model calls, {totals['faults'] / count:.1f} faults, "
+        f"{totals['seconds'] / count:.0f} simulated seconds"
+    )
+    print("faults:", ", ".join(f"{kind} {n}" for kind, n in sorted(faults.items())))
+    for kind, seeds in sorted(expected.items()):
+        print(f"expected failure in {seeds} of the seeds: {kind} ({EXPECTED_FAILURES[kind]})")
+    if failed:
+        print(f"failed seeds: {','.join(map(str, failed))}; trace: make simulate SEEDS={failed[0]}")
+    print(f"seeds: {count - len(failed)} passed, {len(failed)} failed")
+    print(f"trace hash: {digest.hexdigest()}")
+    return bool(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,284 @@
+"""The invariants. They compare Maxwell's state and answers with what really happened."""
+
+from collections import Counter
+
+from maxwell.audit.run import audit_folder
+from maxwell.cluster.core import row_versions
+from maxwell.cluster.transport.jetstream import SUBJECTS
+from maxwell.daemon.main_loop import OPENING_S
+from maxwell.errors import InternalError
+from simulation import charges
+from simulation.charges import Bounds
+
+DAY_S = 86_400
+
+
+class Audit:
+    """Checks each step of an engine, each event of a job and each final status as they occur."""
+
+    def __init__(self, world):
+        self._world = world
+        self._accounts = {}
+        """The funds of each account that has no income, by its home and name."""
+        self._totals, self._daily_limits = {}, {}
+        self._daily_invoices = Counter()
+        self._consumed_max, self._spent_max = Counter(), Counter()
+        """The latest upper bounds. They only grow, so most steps need not compute them."""
+
+    def _require(self, holds, kind, describe):
+        if not holds:
+            self._world.fail(kind, describe())
+
+    def _attempts(self):
+        return [attempt for job in self._world.all_jobs() for attempt in job.attempts]
+
+    def on_account(self, home, name, funds_uj):
+        self._accounts[home, name] = self._accounts.get((home, name), 0) + funds_uj
+
+    def on_daily_limit(self, home, name, limit_microusd):
+        self._daily_limits[home, name] = limit_microusd
+
+    # Credits.
+
+    def after_step(self, node):
+        """Checks that a node conserves credits, and has charged nothing that did not happen."""
+        totals = node.ledger.totals({})
+        if totals == self._totals.get(node):
+            return
+        self._totals[node] = totals
+        try:
+            node.ledger.check({})
+        except InternalError as error:
+            self._world.fail("credits conserved", f"node {node.name}: {error}")
+        self._check_minting(node)
+        collected = totals.burned + node.ledger.commons_inflow()
+        if collected > self._consumed_max[node]:
+            most = self._consumed_max[node] = self._consumed(node).most
+            self._require(
+                collected <= most,
+                "billed once",
+                lambda: f"node {node.name} has collected {collected:,} credits for {most:,} used",
+            )
+        for (home, name), funds_uj in self._accounts.items():
+            if home is node:
+                self._check_spending(node, name, funds_uj - _worth(node, name))
+
+    def _check_minting(self, node):
+        ledger, cap_mw = node.ledger, node.daemon.engine.config.power_mw or 0
+        budget, issued = ledger.minted("budget"), ledger.minted("opening") + ledger.minted("power")
+        self._require(
+            budget == (node.config.budget_uj or 0)
+            and issued <= cap_mw * 1_000 * (OPENING_S + self._world.loop.time()),
+            "credits conserved",
+            lambda: f"node {node.name} has issued a budget of {budget:,} and {issued:,} of income",
+        )
+
+    def _check_spending(self, home, name, spent):
+        if spent > self._spent_max[home, name]:
+            most = self._spent_max[home, name] = self._cost(home, name).most
+            self._require(
+                spent <= most,
+                "billed once",
+                lambda: f"account {name} of {home.name} has paid {spent:,} for {most:,} used",
+            )
+        elif spent < 0:
+            self._require(
+                -spent <= self._basic_income_max(),
+                "credits conserved",
+                lambda: f"account {name} of {home.name} has gained {-spent:,} credits",
+            )
+
+    def _consumed(self, node):
+        return charges.total(charges.consumed(a) for a in self._attempts() if a.node is node)
+
+    def _cost(self, home, account):
+        paid = (a for a in self._attempts() if (a.job.home, a.job.account) == (home, account))
+        return charges.total(map(charges.cost, paid))
+
+    def _basic_income_max(self):
+        """Returns the part of all rent that nodes pay back to accounts."""
+        return 3 * charges.total(map(charges.rent, self._attempts())).most // 10
+
+    # Jobs.
+
+    def on_start(self, attempt):
+        job, earlier = attempt.job, attempt.job.attempts[:-1]
+        submitted = job.batch or job
+        self._require(
+            not (earlier and job.restart == "never"), "runs once", lambda: f"{attempt} started"
+        )
+        self._require(
+            job.result is None and job.stored_result is None,
+            "one result",
+            lambda: f"{attempt} started after the job had ended",
+        )
+        self._require(
+            submitted.answer != "rejected", "rejected job runs", lambda: f"{attempt} started"
+        )
+        self._require(
+            not (earlier and submitted.is_kill_confirmed),
+            "killed job runs again",
+            lambda: f"{attempt} started",
+        )
+        counted = [one for one in earlier if one.exit_code and not one.node.has_had_faults]
+        self._require(
+            job.restart != "on-failure" or len(counted) <= job.options.get("retries", 3),
+            "retries limit",
+            lambda: f"{attempt} started after {len(counted)} failures",
+        )
+
+    def on_run(self, attempt):
+        """Checks an attempt that is about to get CPU time."""
+        job = attempt.job
+        self._require(
+            attempt is job.attempts[-1],
+            "one attempt at a time",
+            lambda: f"{attempt} runs although {job.attempts[-1]} has started",
+        )
+        if (limit_uj := job.energy_max_uj) is not None:
+            used_uj = sum(map(_energy_uj, job.attempts))
+            self._require(
+                used_uj <= limit_uj,
+                "energy limit",
+                lambda: f"{job.name} has used {used_uj:,} uJ of {limit_uj:,}",
+            )
+        if (batch := job.batch) is not None:
+            active = [
+                member.name
+                for member in batch.members.values()
+                if member.attempts[-1].is_running and not member.attempts[-1].node.has_had_faults
+            ]
+            self._require(
+                len(active) <= batch.options["parallel"],
+                "parallel limit",
+                lambda: f"{', '.join(active)} run at once",
+            )
+
+    def on_call(self, attempt):
+        """Checks the provider's invoice, which has just grown."""
+        job, price = attempt.job, attempt.calls[-1].price.cost_microusd
+        invoices = [("spend limit", job.name, job.invoice_microusd, job.spend_max_microusd)]
+        if (grant := job.grant) is not None:
+            jobs = (other for other in self._world.all_jobs() if other.grant is grant)
+            invoice = sum(other.invoice_microusd for other in jobs)
+            invoices.append(("spend limit", "a grant", invoice, grant.cost_microusd))
+        if (limit := self._daily_limits.get((job.home, job.account))) is not None:
+            key = job.home, job.account, (self._world.unix_s + self._world.loop.time()) // DAY_S
+            self._daily_invoices[key] += price
+            invoices.append(("daily limit", job.account, self._daily_invoices[key], limit))
+        for kind, name, invoice, limit in invoices:
+            if limit is not None and invoice > limit:
+                self._world.fail(kind, f"{name} was invoiced {invoice:,} microUSD of {limit:,}")
+
+    def on_store(self, subject, data):
+        """Checks a job's new row, and returns its summary for the trace."""
+        if not (data and subject.startswith(f"{SUBJECTS}job.")):
+            return ""
+        row = row_versions.decode_job(data)
+        job = next((job for job in self._world.all_jobs() if job.name == row.name), None)
+        if job is not None and row.state == "ended" and not row.superseded_on:
+            result = row.node, row.pid
+            self._require(
+                job.stored_result in (None, result),
+                "one result",
+                lambda: f"{job.name} ended with process {job.stored_result}, and then {result}",
+            )
+            job.stored_result = result
+        lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]
+        return f": {row.state} on {row.node} fence {row.fence} pid {row.pid} {row.grants} {lives}"
+
+    def on_status(self, job, status):
+        """Checks a status that a client has received."""
+        if status.outcome is None or job.is_batch:
+            return
+        is_final = job.restart == "never" or (status.outcome, status.exit_code) == ("finished", 0)
+        if status.outcome == "finished":
+            node = status.node or job.home.name
+            self._require(
+                any(
+                    (attempt.node.name, attempt.pid) == (node, status.pid)
+                    and (attempt.exit_code == status.exit_code or status.exit_code > 128)
+                    for attempt in job.attempts
+                ),
+                "one result",
+                lambda: f"no attempt of {job.name} had this result: {status}",
+            )
+        if is_final and status.outcome != "lost":
+            first = job.result = job.result or status
+            self._require(
+                (first.outcome, first.pid) == (status.outcome, status.pid),
+                "one result",
+                lambda: f"{job.name} ended as {first}, and then as {status}",
+            )
+
+    # The end of a run.
+
+    def on_final_status(self, job, status):
+        """Checks the status of a job or batch, once no fault can change it."""
+        is_pinned = job.kind == "command" or job.grant is not None
+        if job.home.is_destroyed and (is_pinned or status.outcome == "lost"):
+            return
+        if job.is_batch:
+            batch = status.batch
+            succeeded = sum(any(a.exit_code == 0 for a in m.attempts) for m in job.members.values())
+            self._require(
+                batch.succeeded + batch.failed + batch.cancelled == batch.count
+                and batch.succeeded <= succeeded,
+                "one result",
+                lambda: f"{succeeded} jobs of {job.name} succeeded, but it has {batch}",
+            )
+        elif job.restart != "never" and job.answer == "accepted" and not job.is_killed:
+            self._require(
+                status.cause not in ("node_lost", "node_shutdown", "reassigned")
+                or status.limit_reached,
+                "lost job restarts",
+                lambda: f"{job.name} has ended as {status}",
+            )
+
+    async def check_books(self):
+        """Checks the bills, once all jobs have ended and all reservations are settled."""
+        nodes = self._world.survivors
+        for node in nodes:
+            collected = node.ledger.totals({}).burned + node.ledger.commons_inflow()
+            if collected not in (expected := self._consumed(node)):
+                self._misbilled(f"node {node.name} has collected", collected, expected)
+            for (home, name), funds_uj in self._accounts.items():
+                if home is node:
+                    cost = self._cost(home, name) + Bounds(-self._basic_income_max(), 0)
+                    if (spent := funds_uj - _worth(node, name)) not in cost:
+                        self._misbilled(f"account {name} of {home.name} has paid", spent, cost)
+        reported = Counter()
+        for row in await nodes[0].client.usage():
+            reported[row.node or nodes[0].name, row.payer or row.account] += row.paid_credits
+        for home, name in dict.fromkeys((job.home, job.account) for job in self._world.all_jobs()):
+            cost, paid = self._cost(home, name), reported[home.name, name]
+            if paid not in cost and not home.is_destroyed:
+                self._world.fail("report", f"{name} of {home.name} paid {cost}, not {paid:,}")
+
+    def _misbilled(self, subject, credits, expected):
+        kind = "billed once" if credits > expected.most else "billed at all"
+        self._world.fail(kind, f"{subject} {credits:,} credits, not {expected}")
+
+    def check_records(self, node):
+        """Runs `maxwell audit` on a node that has stopped."""
+        audit = audit_folder(node.state)
+        self._require(audit.holds, "records", lambda: f"node {node.name}: {audit.violation}")
+
+
+def _worth(node, account):
+    """Returns an account's credits, including those that its jobs, grants and peers hold."""
+    ledger = node.ledger
+    grants = ledger.grants
+    worth = ledger.held(account)
+    worth += sum(ledger.held(name) for name, payer in grants.payers.items() if payer == account)
+    for entry in node.daemon.engine.processes:
+        if grants.payer_of(entry.config.account) == account:
+            worth += ledger.lease_balance(entry.pid) + ledger.open_lease(entry.pid).requests_open
+    return worth
+
+
+def _energy_uj(attempt):
+    """Returns the energy of an attempt that a lifetime limit must count."""
+    calls_uj = sum(call.price.energy_uj for call in attempt.calls)
+    is_known = attempt.slot is not None and not attempt.has_lost_meter
+    return calls_uj + (attempt.slot.burned + attempt.slot.rent if is_known else 0)

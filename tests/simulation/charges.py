@@ -1,0 +1,51 @@
+"""What Maxwell may charge for the attempts that really ran, as `SPECIFICATION.md` has it."""
+
+from typing import NamedTuple
+
+
+class Bounds(NamedTuple):
+    """An amount of credits. The bounds are equal unless a fault destroyed information."""
+
+    least: int = 0
+    most: int = 0
+
+    def __add__(self, other):
+        return Bounds(self.least + other.least, self.most + other.most)
+
+    def __contains__(self, credits):
+        return self.least <= credits <= self.most
+
+    def __str__(self):
+        return f"{self.least:,}" + (f" to {self.most:,}" if self.most > self.least else "")
+
+
+def consumed(attempt):
+    """Returns the credits that the executing node collects for CPU time, rent and model calls."""
+    node, slot = attempt.node, attempt.slot
+    cpu = 0
+    if slot is not None:
+        cpu = slot.burned + (attempt.cpu_ns - slot.cpu_ns) * node.core_power_mw // 10**6
+    total = Bounds(0 if attempt.has_lost_meter else cpu, cpu) + rent(attempt)
+    if attempt.job.grant is None and node.config.budget_uj is None:
+        # Under a power cap, calls are only counted, but a crash keeps what `energy_max` held back.
+        is_held = attempt.has_crashed and attempt.job.energy_max_uj is not None
+        return total + Bounds(0, attempt.reserved.energy_uj * is_held)
+    price = sum(call.price.energy_uj for call in attempt.calls)
+    is_settled = attempt.exit_code is not None and not attempt.has_crashed
+    return total + Bounds(price, price if is_settled else attempt.reserved.energy_uj)
+
+
+def rent(attempt):
+    paid = 0 if attempt.slot is None else attempt.slot.rent
+    return Bounds(0 if attempt.has_lost_meter else paid, paid)
+
+
+def cost(attempt):
+    """Returns what the job's account pays for an attempt."""
+    total = consumed(attempt)
+    # `maxwell node rm` waives what a destroyed node had not reported.
+    return Bounds(0, total.most) if attempt.node.is_destroyed else total
+
+
+def total(amounts):
+    return sum(amounts, Bounds())

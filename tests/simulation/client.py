@@ -1,0 +1,117 @@
+"""Sends the real client's requests straight to a node's ASGI application."""
+
+import asyncio
+
+from maxwell.api import models as api
+from maxwell.api.daily_usage import AccountDay
+from maxwell.api.node_address import Address
+from maxwell.client import requests
+from maxwell.cluster import node_api_models
+from maxwell.errors import MaxwellError
+
+TIMEOUT_S = 90
+
+
+class NoReplyError(Exception):
+    """The connection failed or timed out, so the request may or may not have taken effect."""
+
+
+class Client:
+    def __init__(self, node):
+        self._node = node
+
+    async def ask(self, request, *, grant="", timeout_s=TIMEOUT_S):
+        """Returns the decoded response, or raises `MaxwellError` or `NoReplyError`."""
+        node, what = self._node, f"{request.method} {request.path.partition('?')[0]}"
+        try:
+            reply = await self._exchange(request, grant, timeout_s)
+            response = requests.decode_response(request, Address(host=node.name), reply)
+        except (MaxwellError, NoReplyError) as error:
+            code = getattr(error, "code", "no reply")
+            node.note(f"{what} fails: {code}: {error}")
+            if code == "MX1900":
+                node.world.fail("internal error", f"{what} on node {node.name}: {error}")
+            raise
+        if request.method != "GET":
+            node.note(f"{what} succeeds")
+        return response
+
+    async def _exchange(self, request, grant, timeout_s):
+        server = self._node.api
+        if server is None or server.app is None or not server.process.is_alive:
+            raise NoReplyError("connection refused")
+        process, done = server.process, asyncio.get_running_loop().create_future()
+
+        def finish(_=None):
+            if not done.done():
+                done.set_result(None)
+
+        task = process.spawn(_call(server.app, request, grant))
+        task.add_done_callback(finish)
+        process.on_exit.append(finish)
+        try:
+            await asyncio.wait([done], timeout=timeout_s)
+        finally:
+            process.on_exit.remove(finish)
+            is_answered = task.done() and not task.cancelled()
+            task.cancel()
+        if not is_answered:
+            raise NoReplyError("timed out" if process.is_alive else "connection reset")
+        if isinstance(error := task.exception(), MaxwellError):
+            raise NoReplyError(f"the response was cut short: {error}")
+        return task.result()
+
+    async def accounts(self):
+        return {account.name: account for account in await self.ask(requests.accounts())}
+
+    async def reservations(self):
+        return [grant for grant in await self.ask(requests.grants()) if grant.holder == "cluster"]
+
+    async def nodes(self):
+        return {node.name: node for node in await self.ask(node_api_models.nodes())}
+
+    async def drain(self, *, on=True):
+        return await self.ask(node_api_models.drain(self._node.name, on=on))
+
+    async def remove(self, node):
+        return await self.ask(node_api_models.remove(node.name))
+
+    async def has_lease(self):
+        """Returns whether the node is a working member of its cluster, by its own account."""
+        try:
+            return (await self.ask(node_api_models.membership())).has_lease
+        except (MaxwellError, NoReplyError):
+            return False
+
+    async def usage(self):
+        """Returns the rows of `maxwell report` for all days."""
+        path = f"{api.API}/usage?since=1970-01-01&until=9999-01-01"
+        return await self.ask(requests.ApiRequest("GET", path, list[AccountDay]))
+
+
+async def _call(app, request, grant):
+    path, _, query = request.path.partition("?")
+    headers = [(b"host", b"localhost"), (b"content-type", b"application/json")]
+    if grant:
+        headers.append((b"authorization", f"Bearer {grant}".encode()))
+    scope = {
+        "type": "http",
+        "http_version": "1.1",
+        "method": request.method,
+        "path": path.replace("%40", "@"),
+        "raw_path": path.encode(),
+        "query_string": query.encode(),
+        "headers": headers,
+        "scheme": "http",
+    }
+    unread, status, body = [{"type": "http.request", "body": request.body}], [], bytearray()
+
+    async def receive():
+        return unread.pop() if unread else await asyncio.Future()
+
+    async def send(message):
+        status.append(message.get("status"))
+        body.extend(message.get("body", b""))
+
+    await app(scope, receive, send)
+    return requests.RawResponse(status[0], bytes(body))

@@ -1,0 +1,122 @@
+"""The faults that a seed can draw. Each lasts for `duration_s`, and then undoes itself."""
+
+import asyncio
+
+
+async def _restart_after(node, duration_s, fault):
+    """Applies a fault that kills the engine: at once, or around one of its next commits."""
+    rng = node.world.rng
+    if rng.random() < 0.5:
+        node.fail_at_commit(fault, count=rng.randint(1, 3), is_durable=rng.random() < 0.5)
+        await asyncio.sleep(2)
+    if node.is_up:
+        fault()
+    await asyncio.sleep(duration_s)
+    await node.start()
+
+
+async def crash(node, duration_s):
+    await _restart_after(node, duration_s, node.crash)
+
+
+async def engine_crash(node, duration_s):
+    await _restart_after(node, duration_s, node.crash_engine)
+
+
+async def power_cut(node, duration_s):
+    await _restart_after(node, duration_s, node.lose_power)
+
+
+async def api_crash(node, _duration_s):
+    node.crash_api()
+
+
+async def cell_crash(node, _duration_s):
+    node.crash_cell()
+
+
+async def restart(node, duration_s):
+    if node.is_up:
+        await node.stop()
+        await asyncio.sleep(duration_s)
+        await node.start()
+
+
+async def pause(node, duration_s):
+    node.pause(*node.world.rng.choice([(), (), ("engine",), ("api",)]))
+    await asyncio.sleep(duration_s)
+    node.resume()
+
+
+async def full_disk(node, duration_s):
+    node.disk.is_full = True
+    await asyncio.sleep(duration_s)
+    node.disk.is_full = False
+    await node.start()
+
+
+async def clock_step(node, duration_s):
+    step_s = node.world.rng.choice((-1, 1)) * node.world.rng.choice((5, 7_200, 400 * 86_400))
+    node.clock.step(step_s)
+    await asyncio.sleep(duration_s)
+    node.clock.step(-step_s)
+
+
+async def partition(node, duration_s):
+    node.nats.partition(node.name)
+    await asyncio.sleep(duration_s)
+    node.nats.heal(node.name)
+
+
+async def lost_replies(node, duration_s):
+    node.nats.lose_replies(node.name, node.world.rng.choice((0.1, 0.5, 1)))
+    await asyncio.sleep(duration_s)
+    node.nats.lose_replies(node.name, 0)
+
+
+async def late_messages(node, duration_s):
+    """Delays a node's writes, or everything that it receives, often past their timeouts."""
+    direction = node.world.rng.choice(("outbound_s", "inbound_s"))
+    node.nats.delay(node.name, **{direction: duration_s * node.world.rng.uniform(0.1, 1)})
+    await asyncio.sleep(duration_s)
+    node.nats.delay(node.name)
+
+
+async def no_quorum(node, duration_s):
+    node.nats.stall_jetstream(True)
+    await asyncio.sleep(duration_s)
+    node.nats.stall_jetstream(False)
+
+
+async def stale_reads(node, duration_s):
+    node.nats.stale_reads(0.5)
+    await asyncio.sleep(duration_s)
+    node.nats.stale_reads(0)
+
+
+async def nats_restart(node, duration_s):
+    if node.nats.is_running:
+        node.nats.stop()
+        await asyncio.sleep(duration_s)
+        node.nats.start()
+
+
+async def nats_full(node, duration_s):
+    node.nats.is_full = True
+    await asyncio.sleep(duration_s)
+    node.nats.is_full = False
+
+
+async def rollback(node, duration_s):
+    snapshot = node.nats.snapshot()
+    await asyncio.sleep(duration_s)
+    node.world.note("nats: rolls back")
+    node.nats.rollback(snapshot)
+
+
+HARMLESS = (cell_crash, clock_step)
+"""These hide nothing from the cluster."""
+OF_MACHINES = (crash, engine_crash, power_cut, api_crash, restart, pause, full_disk, *HARMLESS)
+OF_LINKS = (partition, lost_replies, late_messages)
+OF_NATS = (no_quorum, stale_reads, nats_restart, nats_full)
+"""These affect every node."""

@@ -1,0 +1,86 @@
+"""The true history of each submitted job, against which Maxwell's answers are checked."""
+
+from maxwell.api.models import Submission
+from maxwell.config.batches import member_name
+from maxwell.units import parse_cost_microusd, parse_energy_uj
+
+PROVIDER_KEY = {"OPENAI_API_KEY": "sk-simulated"}
+
+
+class Job:
+    """A job or a batch.
+
+    Args:
+        name: its name, which is also the argument by which a machine finds its script.
+        script: what each attempt does.
+        home: the node that holds its account.
+        kind: `module`, `carried` for a command that can move, or `command` for one that cannot.
+        options: further keys of its `[[process]]` table.
+        grant: the `Grant` that pays for it, if any.
+
+    Attributes:
+        answer: `accepted` or `rejected` once the submitter knows; otherwise None.
+        result: the first final status that a client saw.
+        stored_result: the node and pid of the attempt whose exit ended its row in NATS.
+        is_killed: whether a request to kill it has been sent.
+        is_kill_confirmed: whether such a request has succeeded.
+        members: the jobs of a batch that have started, by index.
+    """
+
+    def __init__(self, name, script, home, kind, options, grant=None, batch=None):
+        self.name, self.script, self.home, self.kind = name, script, home, kind
+        self.options, self.grant, self.batch = options, grant, batch
+        self.account = grant.account if grant else options.get("account", "default")
+        self.restart = options.get("restart", "never")
+        self.attempts, self.members = [], {}
+        self.answer = self.result = self.stored_result = None
+        self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
+        self.token = grant.token if grant else ""
+
+    @property
+    def is_batch(self):
+        return "parallel" in self.options and self.batch is None
+
+    @property
+    def energy_max_uj(self):
+        limit = self.options.get("energy_max")
+        return limit and parse_energy_uj(limit, what="energy_max")
+
+    @property
+    def spend_max_microusd(self):
+        limit = self.options.get("spend_max")
+        return limit and parse_cost_microusd(limit, what="spend_max")
+
+    @property
+    def invoice_microusd(self):
+        """What the provider has charged for the job's calls."""
+        return sum(call.price.cost_microusd for attempt in self.attempts for call in attempt.calls)
+
+    def member(self, index):
+        if index not in self.members:
+            name = member_name(self.name, index)
+            settings = self.script, self.home, self.kind, self.options, self.grant
+            self.members[index] = Job(name, *settings, batch=self)
+        return self.members[index]
+
+    def submission(self, folder):
+        if self.kind == "module":
+            program = {"module": "samples:hello.wasm", "args": [self.name]}
+        else:
+            program = {"command": ["simulated-program", self.name], "env": PROVIDER_KEY}
+        return Submission(
+            id=f"submission-of-{self.name}",
+            process={"name": self.name, **program, **self.options},
+            folder=str(folder),
+            carry=self.kind == "carried",
+        )
+
+
+class Grant:
+    """A grant that a node has issued."""
+
+    def __init__(self, home, made):
+        self.home, self.token, self.id = home, made.token, made.grant.id
+        self.account, self.energy_uj = made.grant.account, made.grant.energy_uj
+        self.cost_microusd = made.grant.cost_microusd
+        self.is_revoked = False

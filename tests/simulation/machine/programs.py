@@ -1,0 +1,108 @@
+"""Scripted programs, and the true record of what each run of one has used."""
+
+from typing import NamedTuple
+
+from maxwell.records.energy_cost_pair import Amount
+
+
+class Compute(NamedTuple):
+    """Uses CPU time."""
+
+    cpu_s: float
+
+
+class Sleep(NamedTuple):
+    duration_s: float
+
+
+class Call(NamedTuple):
+    """Calls a model. Reserves `bound`, and costs `price`. A refusal makes the program fail."""
+
+    price: Amount = Amount(2_000_000, 10_000)
+    bound: Amount = Amount(3_000_000, 30_000)
+    duration_s: float = 1.0
+
+
+class Script(NamedTuple):
+    """What a program does each time that it runs."""
+
+    steps: tuple = ()
+    exit_codes: tuple = (0,)
+    """The exit code of each run that reaches the end. The last one repeats."""
+    ignores_sigterm: bool = False
+
+
+class Attempt:
+    """One run of a job's program, as the machine saw it. Maxwell's bills are checked against it.
+
+    Attributes:
+        pid: the engine's ID of the process, once its cell knows it.
+        cpu_ns: the CPU time that the program has used, billed or not.
+        slot: the usage counters that its cell keeps.
+        calls: the calls that reached the provider.
+        reserved: the sum of the bounds of the calls that it asked for.
+        exit_code: set once the script has ended by itself.
+        is_reported: whether the engine has been told of its end.
+        is_recorded: whether the engine has committed since, or after recovering from a crash.
+        has_crashed: whether its daemon crashed before `is_recorded`.
+        has_lost_meter: whether its machine lost power before `is_recorded`.
+    """
+
+    def __init__(self, job, node):
+        self.job, self.node = job, node
+        self.pid, self.slot = 0, None
+        self.cpu_ns = 0
+        self.calls = []
+        self.reserved = Amount(0, 0)
+        self.exit_code = None
+        self.is_running = True
+        self.is_reported = self.is_recorded = self.has_crashed = self.has_lost_meter = False
+        self._steps = list(job.script.steps)
+        self._progress_s = 0.0
+        self._is_calling = False
+
+    def __str__(self):
+        return f"attempt {self.job.attempts.index(self) + 1} of {self.job.name} on {self.node.name}"
+
+    @property
+    def wants_cpu(self):
+        """Whether the program is runnable. Making a call and exiting take a slice too."""
+        step = self._steps[0] if self._steps else None
+        if isinstance(step, Sleep):
+            return False
+        return self.is_running and not self._is_calling
+
+    def wait(self, elapsed_s):
+        """Lets time pass."""
+        if self._steps and isinstance(step := self._steps[0], Sleep):
+            self._advance(elapsed_s, step.duration_s)
+
+    def run(self, cpu_ns_max, call):
+        """Runs for a slice, and returns the CPU time used. `call` starts a model call."""
+        step, used_ns = self._steps[0] if self._steps else None, min(cpu_ns_max, 100_000)
+        if isinstance(step, Compute):
+            used_ns = min(cpu_ns_max, round((step.cpu_s - self._progress_s) * 1e9) + 1)
+            self._advance(used_ns / 1e9, step.cpu_s)
+        elif isinstance(step, Call):
+            self._is_calling = True
+            self.reserved += step.bound
+            call(step)
+        if not self._steps:
+            codes = self.job.script.exit_codes
+            finished = sum(attempt.exit_code is not None for attempt in self.job.attempts)
+            self.exit_code = codes[min(finished, len(codes) - 1)]
+        self.cpu_ns += used_ns
+        return used_ns
+
+    def on_reply(self, *, is_refused):
+        """Continues after a model call."""
+        self._is_calling = False
+        del self._steps[0]
+        if is_refused:
+            self.exit_code = 1
+
+    def _advance(self, elapsed_s, total_s):
+        self._progress_s += elapsed_s
+        if self._progress_s >= total_s:
+            self._progress_s = 0.0
+            del self._steps[0]

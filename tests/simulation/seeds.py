@@ -1,0 +1,123 @@
+"""The scenario of a seed: a drawn configuration, workload and set of faults, and then recovery."""
+
+import asyncio
+
+from maxwell.client import requests
+from maxwell.errors import MaxwellError
+from simulation import faults
+from simulation.client import NoReplyError
+from simulation.machine.programs import Compute, Script
+from simulation.recovery import close_books, eventually, recover, settle
+from simulation.workload import Workload
+from simulation.world import MIDDAY_S, J
+
+EXPECTED_FAILURES = {"killed job runs again": "an acknowledged kill is not stored"}
+"""The invariants that are known not to hold; see `test_expected_failures.py`."""
+
+
+async def run_seed(world):
+    """Runs everything that `world.seed` decides."""
+    nodes, accounts = await _set_up(world)
+    await _disturb(world, nodes, Workload(world, accounts))
+    await recover(world)
+    await settle(world)
+    await _serve_again(world, accounts)
+    await close_books(world)
+
+
+async def _set_up(world):
+    rng = world.rng
+    size = rng.choice((1, 2, 2, 2, 2, 3, 3, 3, 4))
+    supply = rng.choice([None, {}, {"power": "40 W"}, {"budget": "100 kJ"}, {"budget": "100 kJ"}])
+    cells = {} if supply is None else {"cells": rng.choice((1, 1, 2, 4))}
+    world.unix_s = MIDDAY_S + rng.choice((0, 0, 43_200 - rng.uniform(5, 30)))
+    world.note(f"configuration: {size} nodes, {supply}, {cells}")
+    nodes = await world.cluster(*"abcd"[:size], is_member=size > 1, **(supply or {}), **cells)
+    accounts = {}
+    for node in () if supply is None else nodes:
+        name = accounts[node] = f"lab-{node.name}"
+        limit = rng.choice((None, None, None, "0.1 USD/day"))
+        funds_uj = 10_000 * J if "budget" in supply else 200 * J
+        await world.open_account(node, name, funds_uj, spend_max=limit)
+        if limit:
+            world.audit.on_daily_limit(node, name, 100_000)
+        if rng.random() < 0.4:
+            await world.make_grant(node, "60 J", account=name, spend_max="0.1 USD")
+    return nodes, accounts
+
+
+def _fault_kinds(world, nodes):
+    """Returns a few kinds of fault. Few kinds at a time reach deeper states than all at once."""
+    rng = world.rng
+    if len(nodes) == 1:
+        return rng.sample(faults.OF_MACHINES, rng.randint(1, 4))
+    if rng.random() < 0.1:
+        # NATS and the nodes' caches are the only copies of a row, so one of them must be whole.
+        return [faults.rollback, rng.choice(faults.HARMLESS)]
+    kinds = (*faults.OF_MACHINES, *faults.OF_LINKS, *faults.OF_LINKS, *faults.OF_NATS)
+    return rng.sample(kinds, rng.randint(1, 4))
+
+
+async def _disturb(world, nodes, workload):
+    """Sends requests and injects faults, often within milliseconds of a submission."""
+    rng, kinds = world.rng, _fault_kinds(world, nodes)
+    homes = nodes[: rng.choice((1, 1, len(nodes)))]
+    may_destroy = len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.1
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(rng.randint(2, 4)):
+            home = rng.choice(homes)
+            for _ in range(rng.randint(1, 5)):
+                tasks.create_task(workload.submit(workload.define_job(home)))
+                await asyncio.sleep(rng.choice((0, 0.01, 0.3)))
+            await asyncio.sleep(rng.choice((0.03, 0.03, 1, 3)) * rng.random())
+            node = rng.choice((home, rng.choice(nodes)))
+            if may_destroy and rng.random() < 0.5:
+                may_destroy = False
+                world.counts["destroyed node"] += 1
+                node.destroy()
+            else:
+                duration_s = rng.choice((2, 8, 28, 40)) * rng.uniform(0.8, 1.2)
+                tasks.create_task(_inject(rng.choice(kinds), node, duration_s))
+            for _ in range(rng.randint(0, 3)):
+                await asyncio.sleep(rng.expovariate(1))
+                tasks.create_task(workload.act())
+
+
+async def _inject(fault, node, duration_s):
+    world = node.world
+    world.counts[fault.__name__.replace("_", " ")] += 1
+    node.note(f"FAULT {fault.__name__} for {duration_s:.1f} s")
+    if fault not in faults.HARMLESS:
+        is_local = fault in (*faults.OF_MACHINES, *faults.OF_LINKS)
+        for affected in (node,) if is_local else world.nodes.values():
+            affected.has_had_faults = True
+    await fault(node, duration_s)
+    node.note(f"END of {fault.__name__}")
+
+
+async def _serve_again(world, accounts):
+    """Checks that valid requests succeed at the first try, even just after a planned absence."""
+    rng, nodes = world.rng, world.survivors
+    node = rng.choice(nodes)
+    try:
+        if len(nodes) > 1 and rng.random() < 0.3:
+            await _leave_and_return(world, node, next(peer for peer in nodes if peer is not node))
+            await node.client.ask(requests.limit_account(accounts.get(node, "default"), None))
+        for grant in await node.client.ask(requests.grants()):
+            await node.client.ask(requests.revoke_grant(grant.id))
+        job = await world.submit(node, "last", Script((Compute(0.1),)), funds="1 J")
+        status = await world.wait(job, rng.choice(nodes))
+    except (MaxwellError, NoReplyError) as error:
+        world.fail("requests succeed", f"node {node.name}: {error}")
+    else:
+        if (status.outcome, status.exit_code) != ("finished", 0):
+            world.fail("requests succeed", f"the last job did not succeed: {status}")
+
+
+async def _leave_and_return(world, node, peer):
+    """Has a peer take over a node's accounts, and returns once the node has a lease again."""
+    await node.stop()
+    await eventually(world, "a node is removed", peer.client.remove, node)
+    await asyncio.sleep(2)
+    await node.start()
+    await world.until(node.client.has_lease, interval_s=0.01)

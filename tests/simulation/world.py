@@ -1,0 +1,249 @@
+"""One run of the simulation: its nodes, its NATS server, its clients and its trace."""
+
+import asyncio
+import gc
+import hashlib
+import inspect
+import io
+import random
+import traceback
+from collections import Counter
+
+from maxwell.api.models import NewAccount, NewGrant
+from maxwell.client import requests
+from maxwell.config.batches import INDEX_VARIABLE
+from maxwell.errors import MaxwellError
+from simulation.audit import Audit
+from simulation.client import NoReplyError
+from simulation.environment import CORE_POWER_MW, isolated
+from simulation.jobs import Grant, Job
+from simulation.machine.processes import CURRENT, ProcessLoop
+from simulation.nats.server import NatsServer
+from simulation.node import Node
+
+MIDDAY_S = 1_600_084_800
+"""Noon UTC on a day in the past, so that no real file is ever old enough to expire."""
+J = 10**6
+"""Credits, or microjoules, in a joule."""
+DURATION_S_MAX = 100_000
+UNCERTAIN_CODES = ("MX2000", "MX2007", "MX2030", "MX2031", "MX2034", "MX2035")
+"""The errors after which a request may still take effect."""
+
+
+class ViolationError(AssertionError):
+    """An invariant does not hold. `kind` names it."""
+
+    def __init__(self, kind, text):
+        super().__init__(f"{kind}: {text}")
+        self.kind = kind
+
+
+class World:
+    """Runs a scenario: an async function that takes this object. `Audit` watches throughout.
+
+    Args:
+        seed: decides every random choice.
+        tolerated: the kinds of violation that are counted in `expected`, and do not end the run.
+        on_note: called with each line of the trace.
+
+    Attributes:
+        trace: what happened, and when.
+        store_listeners: called with the subject and data of each message that NATS stores.
+    """
+
+    core_power_mw = CORE_POWER_MW
+
+    def __init__(self, seed=0, *, tolerated=(), on_note=None):
+        self.seed, self.rng = seed, random.Random(seed)
+        self.loop = ProcessLoop()
+        self.unix_s = MIDDAY_S
+        self.nodes, self.jobs, self.grants = {}, {}, []
+        self.trace, self.expected, self.counts = [], Counter(), Counter()
+        self.store_listeners = []
+        self.audit = Audit(self)
+        self.root = self.nats = self._main = self._violation = None
+        self._tolerated, self._on_note = tolerated, on_note
+        self._is_over = False
+
+    def run(self, scenario):
+        """Returns the scenario's result, or raises its error or the first `ViolationError`."""
+        loop = self.loop
+        loop.set_exception_handler(self._on_loop_error)
+        with isolated(self.seed, loop, self._on_log) as self.root:
+            try:
+                self._main = loop.create_task(self._run(scenario))
+                return loop.run_until_complete(self._main)
+            except asyncio.CancelledError:
+                raise self._violation from None
+            finally:
+                self._is_over = True
+                self._tear_down()
+
+    async def _run(self, scenario):
+        self.nats = NatsServer(self.rng, on_store=self._on_store)
+        (self.root / "work").mkdir()
+        async with asyncio.timeout(DURATION_S_MAX):
+            result = await scenario(self)
+        for name, error in self.nats.callback_errors:
+            self.fail_with(f"a subscription of node {name} failed", error)
+        await asyncio.sleep(0)
+        return result
+
+    def _tear_down(self):
+        """Frees everything. A process that was killed has left tasks and open files."""
+        for node in self.nodes.values():
+            node.crash()
+        self.loop.unwind()
+        self.loop.close()
+        for file in gc.get_objects(0):  # All that this run has allocated.
+            if type(file) is io.FileIO and str(file.name).startswith(str(self.root)):
+                file.close()
+
+    # The trace.
+
+    def note(self, text):
+        if not self._is_over:
+            line = f"{self.loop.time():11.6f} {text.replace(str(self.root), '')}"
+            self.trace.append(line)
+            if self._on_note is not None:
+                self._on_note(line)
+
+    @property
+    def digest(self):
+        return hashlib.sha256("\n".join(self.trace).encode()).hexdigest()
+
+    def fail(self, kind, text):
+        """Reports a violation. It ends the scenario, and never unwinds the code under test."""
+        if self._is_over or self._violation is not None:
+            return
+        self.note(f"VIOLATION {kind}: {text}")
+        if kind in self._tolerated:
+            self.expected[kind] += 1
+        else:
+            self._violation = ViolationError(kind, text)
+            self._main.cancel()
+
+    def fail_with(self, text, error):
+        self.fail("exception", f"{text}:\n{''.join(traceback.format_exception(error))}")
+
+    def _on_loop_error(self, _loop, context):
+        if (error := context.get("exception")) is not None:
+            self.fail_with(context["message"], error)
+
+    def _on_log(self, text):
+        process = CURRENT.get()
+        self.note(f"{process.name if process else 'log'}: {text}")
+        if "Traceback" in text:
+            self.fail("exception", text)
+
+    def _on_store(self, _stream, subject, sequence, data, _headers, sender):
+        self.note(
+            f"nats: {sender} stores {subject} at {sequence}{self.audit.on_store(subject, data)}"
+        )
+        for listener in list(self.store_listeners):
+            listener(subject, data)
+
+    # Steps of scenarios.
+
+    def add_node(self, name, **settings):
+        node = self.nodes[name] = Node(self, name, **settings)
+        return node
+
+    @property
+    def survivors(self):
+        return [node for node in self.nodes.values() if not node.is_destroyed]
+
+    async def cluster(self, *names, **settings):
+        """Starts nodes with the same settings, and returns them once all have joined."""
+        nodes = [self.add_node(name, **settings) for name in names]
+        await asyncio.gather(*(node.start() for node in nodes))
+        for node in nodes:
+            if node.is_member:
+                await self.until(node.client.has_lease)
+        await asyncio.sleep(1)
+        return nodes
+
+    async def until(self, condition, *, timeout_s=600, interval_s=0.05):
+        """Polls a plain or async function until it returns a true value, and returns that."""
+        async with asyncio.timeout(timeout_s):
+            while True:
+                value = condition()
+                if value := await value if inspect.isawaitable(value) else value:
+                    return value
+                await asyncio.sleep(interval_s)
+
+    def job_of(self, key, environ):
+        job = self.jobs[key]
+        return job.member(int(environ[INDEX_VARIABLE])) if job.is_batch else job
+
+    def all_jobs(self):
+        """Yields every job that is not a batch, and the started jobs of batches."""
+        for job in self.jobs.values():
+            yield from job.members.values() if job.is_batch else (job,)
+
+    async def open_account(self, node, name, funds_uj, **terms):
+        await node.client.ask(
+            requests.open_account(NewAccount(name=name, funds=f"{funds_uj} uJ", **terms))
+        )
+        self.audit.on_account(node, name, funds_uj)
+
+    async def make_grant(self, node, energy, **terms):
+        made = await node.client.ask(requests.make_grant(NewGrant(energy=energy, **terms)))
+        self.grants.append(grant := Grant(node, made))
+        return grant
+
+    async def revoke(self, node, grant):
+        grant.is_revoked = True
+        return await node.client.ask(requests.revoke_grant(grant.id))
+
+    def define(self, home, name, script, *, kind="module", grant=None, **options):
+        """Returns a job that has not been submitted yet; see `Job`."""
+        job = self.jobs[name] = Job(name, script, home, kind, options, grant)
+        return job
+
+    async def send(self, job, via=None):
+        """Submits a job, or repeats its submission. Raises what the client would."""
+        request = requests.submit(job.submission(self.root / "work"))
+        is_first, job.is_sent = not job.is_sent, True
+        try:
+            await (via or job.home).client.ask(request, grant=job.token)
+        except MaxwellError as error:
+            if is_first and error.code not in UNCERTAIN_CODES:
+                job.answer = "rejected"
+            raise
+        job.answer = "accepted"
+        return job
+
+    async def submit(self, home, name, script, *, via=None, **options):
+        return await self.send(self.define(home, name, script, **options), via)
+
+    async def status(self, job, via=None):
+        status = await (via or job.home).client.ask(requests.process(job.name), grant=job.token)
+        self.audit.on_status(job, status)
+        return status
+
+    async def wait(self, job, via=None):
+        """Returns a job's final status, as `maxwell wait` does."""
+        request = requests.wait(job.name)
+        status = await (via or job.home).client.ask(request, grant=job.token, timeout_s=3_600)
+        self.audit.on_status(job, status)
+        return status
+
+    async def kill(self, job, via=None):
+        job.is_killed = True
+        status = await (via or job.home).client.ask(requests.kill(job.name), grant=job.token)
+        job.is_kill_confirmed = True
+        return status
+
+    async def running(self, job, count=1):
+        """Waits until a job's `count`th attempt is on a cell, and returns it."""
+        await self.until(lambda: len(job.attempts) >= count and job.attempts[count - 1].slot)
+        return job.attempts[count - 1]
+
+
+async def attempted(request):
+    """Awaits a request that a fault may break. Returns its result, or None if it fails."""
+    try:
+        return await request
+    except (MaxwellError, NoReplyError):
+        return None
