@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import decode_error, name_taken_error
+from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
@@ -308,12 +308,7 @@ class SubmissionRouter:
         finally:
             self._member.local_jobs.parsed.pop(id_, None)
         current = self._member.jobs.get(row.name)
-        if (
-            current is not None
-            and current.id == id_
-            and current.state == "ended"
-            and not current.pid
-        ):
+        if current is not None and current.id == id_ and failure_of(current) and not current.pid:
             error = decode_error(current.ending)
             if error.code == "MX2005" and not is_named:
                 return await self.submit(
