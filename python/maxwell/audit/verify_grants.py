@@ -4,8 +4,8 @@ Events record when grants are created and closed, and process receipts record ho
 was spent. Receipts include the cost of model calls, except in older records, where `model_call`
 events have no `in_receipts` field.
 
-If a node is killed during a model call, only the ledger records the cost of that call. The totals
-computed here may then be lower than the ledger totals, but never higher.
+Older records also omit a call that was in flight when the node was killed. The totals computed here
+may then be lower than the ledger totals, but never higher.
 """
 
 from __future__ import annotations

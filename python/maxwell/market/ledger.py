@@ -711,6 +711,11 @@ class Ledger:
         """
         self._sums.income_paid_up_to += credits
 
+    @property
+    def reserved_for_requests(self) -> int:
+        """The credits that are held for requests and model calls in flight."""
+        return self._book.balance(REQUESTS)
+
     def charge_lost(self) -> int:
         """Charges all outstanding reservations in full after a crash; returns the total.
 
