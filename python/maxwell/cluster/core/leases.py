@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -29,6 +30,8 @@ CLOCK_STEP_MS_MAX: Final = 1_000
 
 The limit prevents a suspend of this node from making its peers appear unresponsive.
 """
+BEATS_MAX: Final = 86_400_000 // HEARTBEAT_MS
+"""A node recognises a day of its own heartbeats in a restored store."""
 
 
 class LeaseManager:
@@ -64,6 +67,7 @@ class LeaseManager:
         self._has_joined = False
         self._pending_heartbeats: dict[int, int] = {}
         """Send times of unconfirmed heartbeats."""
+        self._sent_beats: deque[int] = deque(maxlen=BEATS_MAX)
         self._last_heartbeat_ms = -HEARTBEAT_MS
         self._lease_deadline_ms = -1
         self._last_confirmed_ms = 0
@@ -87,6 +91,19 @@ class LeaseManager:
             self._check_identity(row)
         elif row.is_up and row.epoch == self.epoch:
             self._confirm(sent_ms)
+
+    def is_replayed(self, row: NodeRow, revision: int) -> bool:
+        """Returns whether a heartbeat that this node has replaced is the newest in the store.
+
+        The store was then restored from a backup, although its revisions have not decreased.
+        """
+        return (
+            row.name == self._name
+            and revision > self._members.revisions.get(self._name, revision)
+            and row.is_up
+            and row.beat not in self._pending_heartbeats
+            and row.beat in self._sent_beats
+        )
 
     def _check_identity(self, row: NodeRow) -> None:
         """Handles a row under this node's name that is not one of its pending heartbeats."""
@@ -184,6 +201,7 @@ class LeaseManager:
             jobs=sum(attempt.state == "running" for attempt in attempts),
         )
         self._pending_heartbeats[heartbeat.beat] = self._last_heartbeat_ms = now_ms
+        self._sent_beats.append(heartbeat.beat)
         actions.append(self._write(heartbeat))
 
     def fence_expired(self, actions: list[Action]) -> None:

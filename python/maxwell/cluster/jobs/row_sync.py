@@ -48,7 +48,7 @@ class RowSync:
         self._member, self._reconciler = member, member.reconciler
         self.store: ClusterStore | None = None
         self.wakeup: Final = asyncio.Event()
-        self._waiters: dict[str, set[asyncio.Event]] = {}
+        self._waiters: dict[str, dict[asyncio.Event, None]] = {}
         """The waiting tasks by job name. Those under the empty name wake on every change."""
         self._membership_changes = 0
         self._sync_due_ms = member.now_ms() + FIRST_SYNC_MS
@@ -62,8 +62,11 @@ class RowSync:
         def on_node(
             handle: Callable[[NodeRow, int, int], None], row: NodeRow, revision: int
         ) -> None:
-            handle(row, revision, now_ms())
-            self._notify()
+            if reconciler.leases.is_replayed(row, revision):
+                store.on_lost_writes()
+            else:
+                handle(row, revision, now_ms())
+                self._notify()
 
         def on_found(name: str, row: JobRow | None, revision: int) -> None:
             reconciler.watch.on_found(name, row, revision, now_ms())
@@ -74,7 +77,7 @@ class RowSync:
             log("JetStream state was rolled back; restoring this node's cached rows")
             reconciler.on_rollback(now_ms())
 
-        self.store = ClusterStore(
+        store = self.store = ClusterStore(
             client,
             partial(on_node, reconciler.on_node_update),
             self._on_job,
@@ -86,7 +89,7 @@ class RowSync:
             on_found=on_found,
             watched_keys=self._watched_keys,
         )
-        return self.store
+        return store
 
     def _watched_keys(self) -> Sequence[str]:
         ring = self._reconciler.membership.ring
@@ -138,7 +141,7 @@ class RowSync:
         if predicate():
             return True
         changed = asyncio.Event()
-        self._waiters.setdefault(job, set()).add(changed)
+        self._waiters.setdefault(job, {})[changed] = None
         follower = asyncio.create_task(self._follow(job, changed)) if job else None
         try:
             async with asyncio.timeout(timeout_s):
@@ -150,7 +153,7 @@ class RowSync:
         finally:
             if follower is not None:
                 follower.cancel()
-            self._waiters[job].discard(changed)
+            del self._waiters[job][changed]
             if not self._waiters[job]:
                 del self._waiters[job]
         return True

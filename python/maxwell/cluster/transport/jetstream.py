@@ -202,8 +202,7 @@ class ClusterStore:
                 raise
             stored = str(error.description).rpartition("sequence: ")[2]
             if stored.isdigit() and self._is_lost(kind, int(stored), action.last):
-                self._has_lost_writes = True
-                self._restart_watch.set()
+                self.on_lost_writes()
             elif kind == "job" and stored == "0":
                 with suppress(TimeoutError, NatsError):
                     # A rollback also removes keys, but those rows must be restored.
@@ -218,6 +217,11 @@ class ClusterStore:
         if kind == "node":
             self._heartbeats.append((sent_s, revision))
         return revision
+
+    def on_lost_writes(self) -> None:
+        """Makes `listen` report a rollback and load all rows again."""
+        self._has_lost_writes = True
+        self._restart_watch.set()
 
     def _is_lost(self, kind: str, stored: int, expected: int) -> bool:
         """Returns whether a key's revision shows that the store has lost a write to it."""
