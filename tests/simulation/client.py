@@ -4,6 +4,7 @@ import asyncio
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import AccountDay
+from maxwell.api.missing_nodes import MISSING_NODES_HEADER
 from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.cluster import node_api_models
@@ -17,14 +18,17 @@ class NoReplyError(Exception):
 
 
 class Client:
+    """`missing_nodes` names the nodes whose data the latest response lacked."""
+
     def __init__(self, node):
-        self._node = node
+        self._node, self.missing_nodes = node, ""
 
     async def ask(self, request, *, grant="", timeout_s=TIMEOUT_S):
         """Returns the decoded response, or raises `MaxwellError` or `NoReplyError`."""
         node, what = self._node, f"{request.method} {request.path.partition('?')[0]}"
         try:
             reply = await self._exchange(request, grant, timeout_s)
+            self.missing_nodes = reply.missing_nodes
             response = requests.decode_response(request, Address(host=node.name), reply)
         except (MaxwellError, NoReplyError) as error:
             code = getattr(error, "code", "no reply")
@@ -104,14 +108,15 @@ async def _call(app, request, grant):
         "headers": headers,
         "scheme": "http",
     }
-    unread, status, body = [{"type": "http.request", "body": request.body}], [], bytearray()
+    unread, sent, body = [{"type": "http.request", "body": request.body}], [], bytearray()
 
     async def receive():
         return unread.pop() if unread else await asyncio.Future()
 
     async def send(message):
-        status.append(message.get("status"))
+        sent.append(message)
         body.extend(message.get("body", b""))
 
     await app(scope, receive, send)
-    return requests.RawResponse(status[0], bytes(body))
+    missing = dict(sent[0]["headers"]).get(MISSING_NODES_HEADER.lower().encode(), b"")
+    return requests.RawResponse(sent[0]["status"], bytes(body), missing_nodes=missing.decode())

@@ -91,7 +91,7 @@ class _Cell:
 
     def __init__(self, number, *, runs_commands):
         self.number, self.runs_commands = number, runs_commands
-        self.is_open = True
+        self.is_open, self.restarts = True, 0
         self.queued, self.events = [], []
 
     def queue(self, message):
@@ -161,6 +161,7 @@ class ScriptedCells(CellPool):
 
     def restart(self, cell):
         cell.is_open, cell.queued = True, []
+        cell.restarts += 1
         return True
 
     def close(self):

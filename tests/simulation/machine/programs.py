@@ -23,6 +23,15 @@ class Call(NamedTuple):
     duration_s: float = 1.0
 
 
+class Write(NamedTuple):
+    """Appends the attempt's description to a file in a command's directory.
+
+    `path` can name variables, as in `out{MAXWELL_INDEX}`.
+    """
+
+    path: str
+
+
 class Script(NamedTuple):
     """What a program does each time that it runs."""
 
@@ -37,6 +46,7 @@ class Attempt:
 
     Attributes:
         pid: the engine's ID of the process, once its cell knows it.
+        supervisor: a command's `ScriptedSupervisor`, which has its directory and variables.
         cpu_ns: the CPU time that the program has used, billed or not.
         slot: the usage counters that its cell keeps.
         calls: the calls that reached the provider.
@@ -50,7 +60,7 @@ class Attempt:
 
     def __init__(self, job, node):
         self.job, self.node = job, node
-        self.pid, self.slot = 0, None
+        self.pid, self.slot, self.supervisor = 0, None, None
         self.cpu_ns = 0
         self.calls = []
         self.reserved = Amount(0, 0)
@@ -87,6 +97,9 @@ class Attempt:
             self._is_calling = True
             self.reserved += step.bound
             call(step)
+        elif isinstance(step, Write):
+            self.supervisor.append(step.path, f"{self}\n")
+            del self._steps[0]
         if not self._steps:
             codes = self.job.script.exit_codes
             finished = sum(attempt.exit_code is not None for attempt in self.job.attempts)

@@ -2,6 +2,7 @@
 
 import os
 import signal
+from pathlib import Path
 
 from maxwell.engine.drivers.process.crash_records import create_record
 from maxwell.executor.handle import Erasure
@@ -20,8 +21,8 @@ class ScriptedSupervisor:
     is_asleep = False
     own_cpu_ns = 0
 
-    def __init__(self, node):
-        self._node = node
+    def __init__(self, node, cwd):
+        self._node, self.cwd = node, Path(cwd)
         self._event = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._reports = []
         self._is_gone = False
@@ -44,10 +45,15 @@ class ScriptedSupervisor:
 
     def allow(self, ceiling_ns, notice_ns):
         self.attempt = self._node.begin(self._argv[1], self._environ)
+        self.attempt.supervisor = self
         self._report(("started",))
 
     def call(self, call):
         self._node.gateway.call(self._environ, self, call)
+
+    def append(self, path, text):
+        with (self.cwd / path.format_map(self._environ)).open("a") as file:
+            file.write(text)
 
     def wake(self):
         """Does nothing, because this supervisor takes no samples."""
@@ -118,7 +124,7 @@ class ScriptedForkClient:
         self._node, self._usage_prefix = node, usage_prefix
 
     def spawn(self, cwd, stdin, locks=()):
-        supervisor = ScriptedSupervisor(self._node)
+        supervisor = ScriptedSupervisor(self._node, cwd)
         self._node.supervisors.append(supervisor)
         return supervisor
 

@@ -114,6 +114,10 @@ class NatsServer:
     def is_full(self, value):
         self._jetstream.is_full = value
 
+    def limit_payload(self, bytes_max):
+        """Changes the server's `max_payload`."""
+        self._broker.max_payload = bytes_max
+
     def stop(self):
         """Kills the server, which keeps its streams and durable consumers."""
         self.is_running = False
