@@ -2,6 +2,8 @@
 
 import asyncio
 
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS
+
 
 async def _restart_after(node, duration_s, fault):
     """Applies a fault that kills the engine: at once, or around one of its next commits."""
@@ -108,8 +110,9 @@ async def nats_full(node, duration_s):
 
 
 async def rollback(node, duration_s):
+    """Restores a backup. Nodes notice only if it is older than their last heartbeats."""
     snapshot = node.nats.snapshot()
-    await asyncio.sleep(duration_s)
+    await asyncio.sleep(duration_s + HEARTBEAT_MS / 1_000)
     node.world.note("nats: rolls back")
     node.nats.rollback(snapshot)
 

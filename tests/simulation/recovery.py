@@ -22,8 +22,12 @@ async def recover(world):
     await asyncio.sleep(DETECTION_S)
     await asyncio.gather(*(_rejoin(world, node) for node in nodes))
     for lost in world.nodes.values():
-        if lost.is_destroyed:
-            await eventually(world, f"{lost.name} is removed", nodes[0].client.remove, lost)
+        if all(node.name != lost.name for node in nodes):
+            await eventually(world, f"{lost.name} is removed", _remove, nodes[0], lost)
+
+
+async def _remove(node, lost):
+    return lost.name not in await node.client.nodes() or await node.client.remove(lost)
 
 
 async def _rejoin(world, node):
@@ -56,8 +60,19 @@ async def eventually(world, goal, condition, *args, interval_s=1):
             lambda: attempted(condition(*args)), timeout_s=RECOVERY_S, interval_s=interval_s
         )
     except TimeoutError:
-        world.fail("progress", f"not within {RECOVERY_S} s: {goal}")
+        world.fail("progress", f"not within {RECOVERY_S} s: {goal}{await _unfinished(world)}")
         await asyncio.sleep(0)
+
+
+async def _unfinished(world):
+    """Describes the jobs and reservations that each node still has."""
+    text = ""
+    for node in world.survivors:
+        for job in await attempted(node.client.ask(requests.processes())) or ():
+            text += f"\n  {node.name} lists {job.name}: {job.state} on {job.node}, {job.reason}"
+        for grant in await attempted(node.client.reservations()) or ():
+            text += f"\n  {node.name} lists {grant}"
+    return text
 
 
 async def _have_jobs_ended(world, nodes):

@@ -174,8 +174,11 @@ async def test_payload_limit(nats):
     assert (await client.request("echo", data, timeout=HANG_S)).data == data
     with pytest.raises(errors.MaxPayloadError):
         await client.publish("echo", data + b"x")
+    stats = client.stats
+    assert stats["reconnects"] == 0
     await client.publish("echo", data, headers={"a": "b"})  # Only the server counts the headers.
     await until(lambda: any(line.startswith("reconnected to NATS") for line in logged))
+    assert stats["reconnects"] == 1
 
 
 @scenario

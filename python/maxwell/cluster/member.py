@@ -44,7 +44,7 @@ from maxwell.gateway.environment import configured_providers
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Container
+    from collections.abc import Awaitable, Callable, Container, Mapping
 
     from starlette.types import ASGIApp
 
@@ -91,6 +91,7 @@ class Member:
         secret = _load_node_secret(Path(config.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
+        self._connection_stats: Mapping[str, int] = {"reconnects": 0}
         self.vms: Final = LocalVms(self, engine, Path(config.state))
         self._monitor = EngineMonitor(self, engine, host, config.full_mw)
         self.reconciler: Final = Reconciler(
@@ -100,6 +101,7 @@ class Member:
             instance=_instance_id(Path(config.state), self.clock.boot_id()),
             is_responsive=self._monitor.is_responsive,
             has_checkpoint=self.vms.store.has,
+            reconnects=lambda: self._connection_stats["reconnects"],
         )
         self.reconciler.metrics = replace(
             self.reconciler.metrics,
@@ -204,6 +206,7 @@ class Member:
     async def _join(self) -> tuple[Client, ClusterStore]:
         """Connects to NATS and opens the stream, retrying indefinitely."""
         client = self.client = await self._connect()
+        self._connection_stats = client.stats
         await self.pinned.start()
         self.relay = Relay(client)
         self._queue = QueueWorker(self, WorkQueue(client), self._execute)

@@ -51,6 +51,7 @@ class Client:
         self._responses = {}
         self._sid = RESPONSES
         self._subs = {}
+        self.stats = {"reconnects": -1}
         self._open()
 
     # The interface of nats-py.
@@ -200,6 +201,7 @@ class Client:
             self._connection.to_server(method, *args)
 
     def _open(self):
+        self.stats["reconnects"] += 1
         self._connection = Connection(self._network, self._server.link(self.name), self)
         self._server.accept(self._connection)
         self._send(self._broker.subscribe, RESPONSES, f"{self._inbox_prefix}.*")

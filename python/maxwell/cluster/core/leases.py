@@ -19,7 +19,7 @@ from maxwell.cluster.core.state_schema import (
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from random import Random
 
     from maxwell.cluster.core.attempts import LocalAttempt
@@ -42,6 +42,7 @@ class LeaseManager:
         node_id: the ID of the node's state directory.
         instance: see `NodeRow.instance`.
         rng: numbers the heartbeats.
+        reconnects: returns how often the connection to the store has been replaced.
 
     Attributes:
         epoch: the lease's generation number, incremented on each rejoin; 0 before registration.
@@ -51,8 +52,17 @@ class LeaseManager:
             of the cluster until it restarts, because its state is outdated.
     """
 
-    def __init__(self, members: Membership, node_id: str, instance: str, rng: Random) -> None:
-        self._members, self._rng = members, rng
+    def __init__(
+        self,
+        members: Membership,
+        node_id: str,
+        instance: str,
+        rng: Random,
+        reconnects: Callable[[], int],
+    ) -> None:
+        self._members, self._rng, self._reconnects = members, rng, reconnects
+        self._sent_connection = self._confirmed_connection = 0
+        """The value of `reconnects` when the latest heartbeat, or confirmed one, was sent."""
         self._name: Final = members.name
         self._id: Final = node_id
         self._instance: Final = instance
@@ -65,8 +75,8 @@ class LeaseManager:
         self.rival: NodeRow | None = None
         self.is_duplicate = False
         self._has_joined = False
-        self._pending_heartbeats: dict[int, int] = {}
-        """Send times of unconfirmed heartbeats."""
+        self._pending_heartbeats: dict[int, tuple[int, int]] = {}
+        """The send time and the connection of each unconfirmed heartbeat."""
         self._sent_beats: deque[int] = deque(maxlen=BEATS_MAX)
         self._last_heartbeat_ms = -HEARTBEAT_MS
         self._lease_deadline_ms = -1
@@ -86,11 +96,11 @@ class LeaseManager:
         self._heard_ms[row.name] = self._advance_clock(now_ms)
         if row.name != self._name:
             return
-        sent_ms = self._pending_heartbeats.get(row.beat) if row.id == self._id else None
-        if sent_ms is None:
+        sent = self._pending_heartbeats.get(row.beat) if row.id == self._id else None
+        if sent is None:
             self._check_identity(row)
         elif row.is_up and row.epoch == self.epoch:
-            self._confirm(sent_ms)
+            self._confirm(*sent)
 
     def is_replayed(self, row: NodeRow, revision: int) -> bool:
         """Returns whether a heartbeat that this node has replaced is the newest in the store.
@@ -115,7 +125,8 @@ class LeaseManager:
             self.is_duplicate = True
         self.rival, self._lease_deadline_ms = row, -1
 
-    def _confirm(self, sent_ms: int) -> None:
+    def _confirm(self, sent_ms: int, connection: int) -> None:
+        self._confirmed_connection = connection
         if self._awake_ms - self._last_confirmed_ms > 3 * HEARTBEAT_MS:
             # Restart failure detection: the outage may have affected peers too.
             self._connected_since_ms = self._awake_ms
@@ -149,6 +160,11 @@ class LeaseManager:
     def has_lease(self, now_ms: int) -> bool:
         """Returns whether this node's time-limited permission to run cluster jobs is valid."""
         return now_ms < self._lease_deadline_ms
+
+    @property
+    def is_store_verified(self) -> bool:
+        """Whether a heartbeat on this connection has shown that the store lost no writes."""
+        return self._confirmed_connection == self._reconnects()
 
     @property
     def lease(self) -> Lease:
@@ -187,7 +203,9 @@ class LeaseManager:
         is_fenced = row is None or row is self.rival or row.epoch != self.epoch or not row.is_up
         if self._name in self._writing or self.has_name_conflict:
             return
-        if now_ms - self._last_heartbeat_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
+        if self._sent_connection != self._reconnects():
+            self._sent_connection = self._reconnects()
+        elif now_ms - self._last_heartbeat_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
             return
         if is_fenced:
             self.epoch = max(self.epoch, 0 if row is None else row.epoch) + 1
@@ -200,7 +218,8 @@ class LeaseManager:
             state="draining" if self.is_draining else "up",
             jobs=sum(attempt.state == "running" for attempt in attempts),
         )
-        self._pending_heartbeats[heartbeat.beat] = self._last_heartbeat_ms = now_ms
+        self._last_heartbeat_ms = now_ms
+        self._pending_heartbeats[heartbeat.beat] = now_ms, self._sent_connection
         self._sent_beats.append(heartbeat.beat)
         actions.append(self._write(heartbeat))
 

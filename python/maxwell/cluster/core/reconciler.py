@@ -53,6 +53,7 @@ class Reconciler:
         instance: see `NodeRow.instance`.
         has_checkpoint: returns whether this node has an unused copy of a VM checkpoint.
         is_responsive: returns whether the engine answers. The lease is renewed only if it does.
+        reconnects: see `LeaseManager`.
     """
 
     def __init__(
@@ -64,9 +65,10 @@ class Reconciler:
         instance: str = "",
         has_checkpoint: Callable[[str], bool] = lambda _: False,
         is_responsive: Callable[[], bool] = lambda: True,
+        reconnects: Callable[[], int] = int,
     ) -> None:
         members, cache = Membership(name), JobCache()
-        leases = LeaseManager(members, node_id, instance, rng)
+        leases = LeaseManager(members, node_id, instance, rng, reconnects)
         capacity = Capacity(cache, leases)
         assignment = JobAssignment(members, cache, leases, capacity, rng)
         vms = VmMoves(members, cache, leases, assignment)
@@ -293,7 +295,8 @@ class Reconciler:
 
     def may_assign(self, now_ms: int) -> bool:
         """Returns whether this node may claim waiting jobs, or offer them to peers."""
-        return now_ms >= self._recovery_until_ms and self._is_responsive()
+        is_current = now_ms >= self._recovery_until_ms and self.leases.is_store_verified
+        return is_current and self._is_responsive()
 
     def _reconcile_job(self, name: str, now_ms: int, actions: list[Action]) -> None:
         cache = self._cache

@@ -83,6 +83,8 @@ class QueueWorker:
             return False  # The node took another job during the wait.
         if self._reconciler.revision_of(job.name) < job.revision:
             await self._member.find_job(job.name)
+            if not self._reconciler.may_assign(self._member.now_ms()):
+                return False
         actions = self._reconciler.queue.take(job, deliveries, self._member.now_ms())
         for action in actions or ():
             self._execute(action)

@@ -12,7 +12,7 @@ from maxwell.cluster.transport.nats_client import ReconnectingClient
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
 
 
 PING_INTERVAL_S: Final = 2
@@ -56,6 +56,11 @@ class Client(Protocol):
     @property
     def is_connected(self) -> bool:
         """Whether the client is connected to a server."""
+        ...
+
+    @property
+    def stats(self) -> Mapping[str, int]:
+        """Counters that the client updates in place, including `reconnects`."""
         ...
 
     def jetstream(self, *, timeout: float) -> Any:  # noqa: ANN401
