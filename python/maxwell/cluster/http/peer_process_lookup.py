@@ -56,11 +56,15 @@ class PeerProcesses:
         found = [process for process in responses if process is not None]
         return max(found, key=self.rank, default=None)
 
-    def rank(self, process: api.Process) -> tuple[bool, bool, str]:
-        """Returns a sort key that ranks live processes highest, then the most recent ones."""
+    def rank(self, process: api.Process) -> tuple[bool, bool, bool, str]:
+        """Returns a sort key that ranks live processes highest, then the most recent ones.
+
+        The job's row decides which process is the most recent, because nodes' clocks may differ.
+        """
         row = self._member.jobs.get(process.name)
         supersedes_job = row is not None and row.superseded_on == process.node
-        return process.outcome is None, supersedes_job, process.submitted_at
+        is_last_attempt = row is not None and (row.node, row.pid) == (process.node, process.pid)
+        return process.outcome is None, supersedes_job, is_last_attempt, process.submitted_at
 
     async def has_live_process(self, name: str) -> bool:
         """Returns whether a live pinned process on a peer has this name.
