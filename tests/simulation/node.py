@@ -39,7 +39,7 @@ class Node:
     def __init__(self, world, name, *, is_member=True, environ=(), **settings):
         self.world, self.name = world, name
         self.loop, self.nats, self._rng = world.loop, world.nats, world.rng
-        self.core_power_mw = world.core_power_mw
+        self.core_power_mw, self.compile_s = world.core_power_mw, 0.02
         self.state = world.root / name / "state"
         self.shared_directory = world.root / name / "shm"
         self.shared_directory.mkdir(parents=True)

@@ -33,6 +33,8 @@ async def _set_up(world):
     world.unix_s = MIDDAY_S + rng.choice((0, 0, 43_200 - rng.uniform(5, 30)))
     world.note(f"configuration: {size} nodes, {supply}, {cells}")
     nodes = await world.cluster(*"abcd"[:size], is_member=size > 1, **(supply or {}), **cells)
+    for node in nodes:
+        node.compile_s = rng.choice((0.02, 0.02, 0.02, 2))
     accounts = {}
     for node in () if supply is None else nodes:
         name = accounts[node] = f"lab-{node.name}"

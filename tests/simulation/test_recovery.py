@@ -6,7 +6,7 @@ import pytest
 
 from simulation.machine.programs import Call, Compute, Script
 from simulation.scenario import simulated
-from simulation.world import J
+from simulation.world import J, attempted
 
 
 @pytest.mark.parametrize("is_remote", [False, True])
@@ -40,3 +40,57 @@ async def test_nodes_rejoin_after_a_newer_backup_replaces_a_restored_one(world):
         assert [await node.client.has_lease() for node in nodes] == [True, True]
     job = await world.submit(nodes[0], "job", Script((Compute(1),)))
     assert (await world.wait(job)).exit_code == 0
+
+
+@simulated
+async def test_job_that_ran_after_a_backup_is_not_taken_from_the_restored_queue(world):
+    a, b = await world.cluster("a", "b", budget="10 kJ", cells=1)
+    grant = await world.make_grant(b, "1 kJ")
+    busy = await world.submit(b, "busy", Script((Compute(100),)), grant=grant, funds="500 J")
+    await a.client.drain()
+    await asyncio.sleep(5)
+    job = await world.submit(a, "once", Script((Compute(1),)))
+    backup = world.nats.snapshot()
+    await a.client.drain(on=False)
+    await world.wait(job)
+    await a.client.drain()
+    await asyncio.sleep(5)
+    await b.client.drain(on=False)  # Sends a heartbeat, so the next one is seconds away.
+    await asyncio.sleep(0.1)
+    world.nats.rollback(backup)
+    await asyncio.sleep(0.5)
+    await world.kill(busy)
+    await asyncio.sleep(40)
+    assert [attempt.node for attempt in job.attempts] == [a]
+
+
+@pytest.mark.parametrize("restart", ["never", "on-failure"])
+@simulated
+async def test_job_that_compiles_while_the_api_restarts_is_adopted(world, restart):
+    (a,) = await world.cluster("a")
+    a.compile_s = 5
+    job = world.define(a, "job", Script((Compute(1),)), restart=restart)
+    submission = asyncio.create_task(attempted(world.send(job)))
+    await asyncio.sleep(1)
+    a.crash_api()
+    await submission
+    await asyncio.sleep(2)
+    status = await world.wait(job)
+    assert (status.outcome, status.exit_code, len(job.attempts)) == ("finished", 0, 1)
+
+
+@simulated
+async def test_status_is_the_last_attempts_whatever_the_clocks_say(world):
+    a, b = await world.cluster("a", "b")
+    await a.client.drain()
+    b.clock.step(600)
+    job = await world.submit(a, "job", Script((Compute(1),)), restart="on-failure")
+    assert (await world.running(job)).node is b
+    await a.client.drain(on=False)
+    await b.stop()
+    await world.wait(job)
+    await b.start()
+    await world.until(b.client.has_lease)
+    for node in (a, b):
+        status = await world.status(job, node)
+        assert (status.node, status.exit_code) == ("a", 0)

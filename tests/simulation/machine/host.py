@@ -25,7 +25,6 @@ from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.processes import MemorySocket
 from simulation.machine.supervisors import ScriptedForkClient
 
-COMPILE_S = 0.02
 MEMORY_BYTES = 8 << 30
 
 
@@ -95,7 +94,7 @@ class _CompileThreads(Executor):
             work(*args)
             self._node.wake()
 
-        self._node.engine_process.call_later(COMPILE_S, run)
+        self._node.engine_process.call_later(self._node.compile_s, run)
 
 
 class _MemberHost(MemberHost):

@@ -14,9 +14,13 @@ UNWRITABLE: Final = "MX2007"
 
 
 async def latest_pid(engine: EngineClient, name: str) -> int:
-    """Returns the ID of the engine's latest process with a name, or 0."""
+    """Returns the ID of the engine's latest process with a name, or 0.
+
+    Waits for a submission that is still compiling, which a previous API process may have sent.
+    """
+    lookup = messages.GetProcess(name, awaits_admission=True)
     try:
-        listing = await engine.request(messages.GetProcess(name), messages.ProcessList)
+        listing = await engine.request(lookup, messages.ProcessList)
     except MaxwellError:
         if engine.ended.is_set():
             raise

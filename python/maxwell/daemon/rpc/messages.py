@@ -52,6 +52,8 @@ class GetProcess(msgspec.Struct, frozen=True, tag="find"):
     """Gets the status of one process."""
 
     name: str
+    awaits_admission: bool = False
+    """Whether to wait while a submission with this name is compiling."""
 
 
 class Explain(msgspec.Struct, frozen=True, tag="explain"):

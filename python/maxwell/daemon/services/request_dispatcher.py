@@ -58,7 +58,7 @@ from maxwell.units import format_energy
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
@@ -220,6 +220,7 @@ class RequestDispatcher:
         )
         self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
+        self._awaiting_admission: list[messages.RpcRequest] = []
         self._is_shutting_down = False
         self._vms = VmSuspender(engine, persistent, state)
         self._shutdown_error: NodeError | None = None
@@ -264,15 +265,11 @@ class RequestDispatcher:
 
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
-        for request in self._channel.take():
-            self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
-            if self.is_idle and isinstance(request.operation, _BALANCE_REQUESTS):
-                self._pay_idle_income()
-            response = self._dispatch(request)
-            if response is not None:
-                self._respond(request.number, response)
+        self._handle(self._channel.take())
         self._grants.poll()
         self._submissions.poll()
+        lookups, self._awaiting_admission = self._awaiting_admission, []
+        self._handle(lookups)
         if self._journal.vm_progress and not self._submissions.is_preparing_vm:
             self._journal.vm_progress = ""
         if self._engine.inputs is not None:
@@ -283,6 +280,15 @@ class RequestDispatcher:
         self.batches.poll(may_start=self.storage_error is None and not is_moving)
         if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
             self._resources.remove_unused_models(self._submissions.is_active)
+
+    def _handle(self, requests: Iterable[messages.RpcRequest]) -> None:
+        for request in requests:
+            self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
+            if self.is_idle and isinstance(request.operation, _BALANCE_REQUESTS):
+                self._pay_idle_income()
+            response = self._dispatch(request)
+            if response is not None:
+                self._respond(request.number, response)
 
     def _pay_idle_income(self) -> None:
         """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
@@ -398,6 +404,9 @@ class RequestDispatcher:
                 return self.batches.sync(operation)
             case messages.ListProcesses():
                 return messages.ProcessList(self._list(operation))
+            case messages.GetProcess(name, True) if self._submissions.is_compiling(name):
+                self._awaiting_admission.append(messages.RpcRequest(number, operation))
+                return None
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):

@@ -185,6 +185,10 @@ class SubmissionManager:
     def is_preparing_vm(self) -> bool:
         return any(process.vm for process in self.processes)
 
+    def is_compiling(self, name: str) -> bool:
+        """Returns whether a process has been accepted but not yet added to the engine."""
+        return name in self._reserved
+
     def is_active(self, name: str) -> bool:
         """Returns whether a job or batch is compiling, pending or running."""
         return (
