@@ -58,7 +58,12 @@ def parse_seeds(text):
 
 def outcomes(seeds, workers):
     if len(seeds) == 1:
-        yield simulate(seeds[0], print)
+        trace = []  # Printing to a file would fail while a node's disk is full.
+        try:
+            outcome = simulate(seeds[0], trace.append)
+        finally:
+            print(*trace, sep="\n")
+        yield outcome
     elif workers == 1:
         yield from map(simulate, seeds)
     else:

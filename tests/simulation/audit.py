@@ -203,7 +203,10 @@ class Audit:
                 "one result",
                 lambda: f"no attempt of {job.name} had this result: {status}",
             )
-        if is_final and status.outcome != "lost":
+        # A node that cannot commit answers reads from memory, which a crash then loses.
+        daemon = self._world.nodes[status.node or job.home.name].daemon
+        is_durable = daemon is None or daemon.dispatcher.storage_error is None
+        if is_final and is_durable and status.outcome != "lost":
             first = job.result = job.result or status
             self._require(
                 (first.outcome, first.pid) == (status.outcome, status.pid),
