@@ -67,7 +67,7 @@ class Audit:
         ledger, cap_mw = node.ledger, node.daemon.engine.config.power_mw or 0
         budget, issued = ledger.minted("budget"), ledger.minted("opening") + ledger.minted("power")
         self._require(
-            budget == (node.config.budget_uj or 0)
+            budget == node.first_budget_uj
             and issued <= cap_mw * 1_000 * (OPENING_S + self._world.loop.time()),
             "credits conserved",
             lambda: f"node {node.name} has issued a budget of {budget:,} and {issued:,} of income",

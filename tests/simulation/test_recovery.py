@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from simulation.machine.programs import Call, Compute, Script
 from simulation.scenario import simulated
@@ -94,3 +95,22 @@ async def test_status_is_the_last_attempts_whatever_the_clocks_say(world):
     for node in (a, b):
         status = await world.status(job, node)
         assert (status.node, status.exit_code) == ("a", 0)
+
+
+@simulated
+async def test_call_in_flight_at_a_crash_is_on_no_other_jobs_bill(world):
+    (a,) = await world.cluster("a", is_member=False, budget="10 kJ")
+    await a.stop()
+    a.config = replace(a.config, budget_uj=None)  # Only the calls of grants are paid for now.
+    await a.start()
+    grant, call = await world.make_grant(a, "100 J"), Call(duration_s=60)
+    script = Script((call,))
+    jobs = [
+        await world.submit(a, "unpaid", script, kind="command"),
+        await world.submit(a, "paid", script, kind="command", grant=grant),
+    ]
+    await world.until(lambda: all(job.attempts and job.attempts[0].calls for job in jobs))
+    a.crash()
+    await a.start()
+    unpaid, paid = [(await world.wait(job)).paid_credits for job in jobs]
+    assert unpaid < call.bound.energy_uj < paid
