@@ -13,12 +13,9 @@ if TYPE_CHECKING:
 UNWRITABLE: Final = "MX2007"
 
 
-async def latest_pid(engine: EngineClient, name: str) -> int:
-    """Returns the ID of the engine's latest process with a name, or 0.
-
-    Waits for a submission that is still compiling, which a previous API process may have sent.
-    """
-    lookup = messages.GetProcess(name, awaits_admission=True)
+async def latest_pid(engine: EngineClient, name: str, *, awaits_admission: bool = False) -> int:
+    """Returns the ID of the engine's latest process with a name, or 0."""
+    lookup = messages.GetProcess(name, awaits_admission)
     try:
         listing = await engine.request(lookup, messages.ProcessList)
     except MaxwellError:

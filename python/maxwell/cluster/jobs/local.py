@@ -106,7 +106,8 @@ class LocalJobs:
         """Monitors an attempt that may have started. It is lost if the engine has no record."""
         watch = None
         with suppress(MaxwellError):
-            if await latest_pid(self._engine, name) != self._attempts.earlier_pid(job, fence):
+            pid = await latest_pid(self._engine, name, awaits_admission=True)
+            if pid != self._attempts.earlier_pid(job, fence):
                 watch = await self._engine.watch(name)
         if watch is None:
             await self._clean_up(name, fence)
