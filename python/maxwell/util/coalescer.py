@@ -29,7 +29,9 @@ class Coalescer(Generic[T]):
         if group is None or len(group) >= ITEMS_MAX:
             group = self._unsent[key] = []
             call = self._call(key, group, self._latest.get(key))
-            self._latest[key] = asyncio.create_task(call, context=Context())
+            task = self._latest[key] = asyncio.create_task(call, context=Context())
+            # Retrieves the error, which asyncio would log if every caller was cancelled.
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
         group.extend(items)
         await asyncio.shield(self._latest[key])
 
