@@ -6,7 +6,13 @@ import msgspec
 import pytest
 
 from daemon.fake_engine import process
-from maxwell.api.abridged_text import BRIEF_BYTES_MAX, TEXT_BYTES_MAX, abridge, listed_bytes_max
+from maxwell.api.abridged_text import (
+    BRIEF_BYTES_MAX,
+    TEXT_BYTES_MAX,
+    abridge,
+    abridge_warnings,
+    listed_bytes_max,
+)
 from maxwell.api.models import Kill, Process
 from maxwell.client.aio import LINE_BYTES_MAX
 from maxwell.daemon.main_loop import PROCESSES_MAX
@@ -53,3 +59,13 @@ def test_text_within_the_limit_is_unchanged() -> None:
 def test_reason_for_a_kill_is_abridged_on_arrival() -> None:
     kill = msgspec.json.decode(b'{"reason": "%b"}' % (b"x" * 3_000_000), type=Kill)
     assert len(kill.reason.encode()) == BRIEF_BYTES_MAX
+
+
+@characters
+@pytest.mark.parametrize("length", [4_080, 5_000])
+def test_newest_warning_is_cut_to_leave_room_for_the_note(character: str, length: int) -> None:
+    kept = abridge_warnings(("y" * 5_000, character * length), 4_096)
+    assert kept[0] == "earlier warnings not shown: 1"
+    assert (kept[-1][0], kept[-1][-1]) == (character, "…")
+    assert len(msgspec.json.encode(kept)) <= 4_096 + 1
+    assert abridge_warnings(kept, 4_096) == kept

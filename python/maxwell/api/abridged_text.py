@@ -82,8 +82,10 @@ def abridge_warnings(warnings: tuple[str, ...], bytes_max: int) -> tuple[str, ..
     # The note must fit too, so that abridging the result again changes nothing.
     while True:
         left += _size(kept.pop()) + _ITEM_BYTES
-        note = f"earlier warnings not shown: {len(warnings) - len(kept):,}"
-        if len(note) + _ITEM_BYTES <= left or not kept:
+        note = f"earlier warnings not shown: {len(warnings) - max(1, len(kept)):,}"
+        if not kept:
+            return (note, abridge(warnings[-1], bytes_max - len(note) - 2 * _ITEM_BYTES))
+        if len(note) + _ITEM_BYTES <= left:
             return (note, *reversed(kept))
 
 
