@@ -56,6 +56,13 @@ def test_text_within_the_limit_is_unchanged() -> None:
     assert abridge("é" * 257, 512) == "é" * 254 + "…"
 
 
+def test_status_with_short_warnings_is_not_rebuilt() -> None:
+    status = msgspec.structs.replace(process("job", 1), warnings=("x" * 108,))
+    assert status.abridged(BRIEF_BYTES_MAX) is status
+    many = msgspec.structs.replace(status, warnings=("",) * 200)
+    assert len(many.abridged(512).warnings) < 200
+
+
 def test_reason_for_a_kill_is_abridged_on_arrival() -> None:
     kill = msgspec.json.decode(b'{"reason": "%b"}' % (b"x" * 3_000_000), type=Kill)
     assert len(kill.reason.encode()) == BRIEF_BYTES_MAX

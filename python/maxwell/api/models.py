@@ -208,7 +208,9 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
 
     def _abridged_fields(self, bytes_max: int) -> dict[str, object]:
         length = max(len(self.what), len(self.quoted), len(self.reason or ""))
-        if not self.warnings and surely_fits(length, bytes_max):
+        if self.warnings:  # One more character for each covers its quotes and comma.
+            length = max(length, sum(map(len, self.warnings)) + len(self.warnings))
+        if surely_fits(length, bytes_max):
             return {}
         warnings = abridge_warnings(self.warnings, bytes_max)
         omitted = set(self.warnings).difference(warnings)
