@@ -97,8 +97,11 @@ def _ran(job: Process, attempt: Started) -> bool:
     """Returns False if another command has since used the trial's name and account."""
     trial = attempt.trial
     command = "true" if trial.state == "finished" else trial.command  # Only its judge was due.
-    is_abridged = job.what.endswith(ELLIPSIS) or job.quoted.endswith(ELLIPSIS)
-    return is_abridged or job.quoted in ("", command, shlex.join(["sh", "-c", command]))
+    expected = (command, shlex.join(["sh", "-c", command]))
+    if job.quoted.endswith(ELLIPSIS):  # An argument that was cut is quoted, even if it was not.
+        kept = job.quoted.removesuffix(ELLIPSIS).replace("'", "")
+        return any(text.replace("'", "").startswith(kept) for text in expected)
+    return job.quoted in ("", *expected)
 
 
 def _complete_output(
