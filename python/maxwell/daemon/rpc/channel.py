@@ -72,8 +72,8 @@ class RpcChannel(Generic[T]):
 
     @property
     def is_congested(self) -> bool:
-        """Whether the peer is far behind."""
-        return len(self._outgoing) + len(self._held) > CONGESTED_BYTES
+        """Whether the peer is far behind. It cannot read held messages, so they do not count."""
+        return len(self._outgoing) > CONGESTED_BYTES
 
     @property
     def needs_poll(self) -> bool:
@@ -123,9 +123,13 @@ class RpcChannel(Generic[T]):
         self.is_open = False
 
     def take(self) -> Iterator[T]:
-        """Yields received messages until the channel is congested; a later call yields the rest."""
+        """Yields received messages until their responses would congest the channel.
+
+        A later call yields the rest. Messages that were already held may wait indefinitely.
+        """
         self._untaken += self.read()
-        while self._untaken and not self.is_congested:
+        bytes_max = CONGESTED_BYTES + len(self._held)
+        while self._untaken and len(self._outgoing) + len(self._held) <= bytes_max:
             yield self._untaken.popleft()
 
     def read(self) -> list[T]:

@@ -350,7 +350,7 @@ class RequestDispatcher:
         interval_s = max(SAMPLE_INTERVAL_S, len(self._engine.processes.current) / SAMPLED_PER_S_MAX)
         if self._has_subscribers and self._clock.monotonic_s() - self._sampled_s >= interval_s:
             self._sampled_s = self._clock.monotonic_s()
-            if not self._channel.is_congested:
+            if self.storage_error is None and not self._channel.is_congested:
                 listed = self._list(messages.ListProcesses())
                 processes = sorted(listed, key=lambda process: bool(process.batch))
                 sample = api.Sample(node=self._node(), processes=processes)
