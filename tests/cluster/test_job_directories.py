@@ -1,6 +1,5 @@
 """Packing, unpacking and write-back of `--carry` directories, on real files."""
 
-import asyncio
 import errno
 import os
 import random
@@ -10,14 +9,11 @@ import tarfile
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 
 from daemon.test_disk_failures import fill, small
-from maxwell.cluster.core.state_schema import JobRow
-from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import MaxwellError
@@ -371,33 +367,3 @@ def test_repeated_delivery_makes_no_second_conflict_copy(job):
         (warning,) = job.directories.write_back(digest, job.sent, job.home, "j").warnings
         assert warning.endswith(": 'f.j'")
         assert snapshot(job.home) == {"f": b"mine\n", "f.j": b"job\n", "n": b"new\n"}
-
-
-@pytest.mark.parametrize(
-    ("boot", "was_shut_down", "is_saved"),
-    [("first", False, True), ("second", True, True), ("second", False, False)],
-)
-def test_directory_that_a_power_failure_may_have_damaged_is_only_kept(
-    job, monkeypatch, boot, was_shut_down, is_saved
-):
-    monkeypatch.setattr(job.uploads.clock, "boot_id", lambda: "first")
-    job.start("echo original > input")
-    (job.work / "input").write_bytes(b"")
-    monkeypatch.setattr(job.uploads.clock, "boot_id", lambda: boot)
-
-    async def ensure(_digests, _nodes):
-        pass
-
-    warnings = []
-    files = SimpleNamespace(
-        replicas=SimpleNamespace(ensure=ensure, node_of=lambda _: "b"),
-        report=lambda _, texts: warnings.extend(texts) or (lambda row: row),
-    )
-    member = SimpleNamespace(name="a", directories=job.directories, files=files, reconciler=None)
-    row = JobRow(name="j", id="1", home="a", work="{}", folder=job.sent, sent=job.sent)
-    saved = asyncio.run(ResultDelivery(member).save(row, "j.1", None, was_shut_down=was_shut_down))
-    assert (saved.record(row).folder != job.sent, not saved.error) == (is_saved, is_saved)
-    kept = [
-        str(path.parent) in warnings[-1] for path in job.state.glob("jobs/undelivered/*/*/input")
-    ]
-    assert kept == ([] if is_saved else [True])

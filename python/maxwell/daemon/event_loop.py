@@ -128,6 +128,7 @@ class DaemonLoop:
             NodeError: the database is unwritable. The next boot recovers from the meters.
         """
         dispatcher, stores = self.dispatcher, self._stores
+        stores.power_failures.is_shutting_down = True
         if dispatcher.storage_error is not None:
             raise dispatcher.storage_error
         self.engine.stop(NODE_SHUTDOWN)

@@ -226,6 +226,7 @@ class Daemon:
             if engine.model_calls is not None and (name := self._cluster.get("name")):
                 engine.model_calls.tracing.node = str(name)
         dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
+        startup.power_failures.begin()
         return DaemonLoop(engine, dispatcher, api_process, startup)
 
     def _fleet(self, base: Path) -> FleetConfig:

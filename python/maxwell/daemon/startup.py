@@ -11,6 +11,7 @@ from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, remove_stale_checkpoints
+from maxwell.daemon.storage.power_failures import PowerFailureDetector
 from maxwell.daemon.storage.recovery import recover
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker, usage_account
@@ -38,6 +39,7 @@ class StartupState(NamedTuple):
     usage: UsageTracker
     audit_log: AuditLog
     recovered: RecoveryResult
+    power_failures: PowerFailureDetector
 
 
 def open_and_recover(
@@ -71,6 +73,8 @@ def open_and_recover(
     store = host.open_database(state.database)
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
+    power_failures = PowerFailureDetector(state.path, host.clock.boot_id())
+    stack.callback(power_failures.close)
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)
     audit_log = AuditLog(store, state.records, keep=retention, clock=persistent.clock)
     recovered = recover(persistent, meters, state.path)
@@ -93,7 +97,7 @@ def open_and_recover(
     remove_stale_checkpoints(
         state.path / CHECKPOINTS_DIR, (row.continuation for row in recovered.waiting.values())
     )
-    return StartupState(store, persistent, meters, usage, audit_log, recovered)
+    return StartupState(store, persistent, meters, usage, audit_log, recovered, power_failures)
 
 
 def _mint_initial_credits(ledger: Ledger, boot: int, opening_uj: int, budget_uj: int) -> None:

@@ -346,12 +346,8 @@ class LocalJobs:
                 process = await self._member.rewards.final_status(process)
             if row.folder and row.state in ("reserved", "running"):
                 self._unpacked.add(name)
-                results = await self._member.files.results.save(
-                    row,
-                    _directory_name(name, fence),
-                    vm_exit.checkpoint,
-                    was_shut_down=process.cause == "node_shutdown",
-                )
+                save = self._member.files.results.save
+                results = await save(row, _directory_name(name, fence), vm_exit.checkpoint)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
         node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost

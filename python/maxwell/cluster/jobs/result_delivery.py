@@ -57,15 +57,12 @@ class ResultDelivery:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def save(
-        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None, *, was_shut_down: bool
+        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None
     ) -> SavedResults:
-        """Archives an attempt's directory, and copies it to a second node and to a VM's target.
-
-        `was_shut_down` tells whether the attempt ended in an orderly shutdown of its node.
-        """
+        """Archives an attempt's directory, and copies it to a second node and to a VM's target."""
         member = self._member
         baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
-        if was_shut_down or not member.directories.is_from_earlier_boot(directory):
+        if not member.directories.may_be_damaged(directory):
             saved = await asyncio.to_thread(
                 member.directories.save, directory, baseline, requested_patterns(_process(row))
             )

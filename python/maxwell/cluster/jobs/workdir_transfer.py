@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
+from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
 from maxwell.errors import ConfigError, NodeError
@@ -147,7 +148,6 @@ class JobDirectories:
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
-            self._boot_mark(name).symlink_to(self._current_boot())
             if digest == baseline or (deleted := deleted_paths(source)) is None:
                 extract_all(source, directory)
             else:
@@ -185,30 +185,22 @@ class JobDirectories:
         warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
         return PackedDirectory(digest or baseline, report.take() + warnings, error)
 
-    def is_from_earlier_boot(self, name: str) -> bool:
-        """Returns whether the machine may have restarted since a directory was unpacked."""
-        with suppress(OSError):
-            return os.readlink(self._boot_mark(name)) != self._current_boot()
-        return True
+    def may_be_damaged(self, name: str) -> bool:
+        """Returns whether the machine has gone down without flushing a working directory."""
+        return damage_mark(self._root / name).exists()
 
     def set_aside(self, name: str) -> PackedDirectory:
         """Keeps a working directory for the operator, instead of using it as the job's results.
 
         A power failure can empty files that were only unpacked, which then look like changes.
         """
-        error = "results not saved: the machine restarted, so the job's files may be incomplete"
+        error = "results not saved: the node crashed, so the job's files may be incomplete"
         return PackedDirectory("", [error, *self._retain(self._root / name, what="files")], error)
 
     def remove(self, name: str) -> None:
         """Removes a working directory."""
         remove_tree(self._root / name)
-        remove_tree(self._boot_mark(name))
-
-    def _boot_mark(self, name: str) -> Path:
-        return self._root / f"{name}.boot"
-
-    def _current_boot(self) -> str:
-        return self._uploads.clock.boot_id() or "unknown"
+        remove_tree(damage_mark(self._root / name))
 
     def write_back(
         self,
