@@ -16,6 +16,7 @@ from maxwell.config import ProcessConfig
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage import work_directories
+from maxwell.daemon.storage.power_failures import PowerFailureDetector
 from maxwell.daemon.storage.uploads import UploadError
 from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
 from maxwell.errors import ConfigError, NodeError
@@ -253,8 +254,41 @@ def test_ignore_file_becomes_an_option_only_if_it_is_not_uploaded(tmp_path, patt
     assert work.process.get("exclude") == sent
 
 
-def test_upload_is_durable_before_a_job_uses_it(store, tmp_path, monkeypatch):
-    flushed = []
-    monkeypatch.setattr(work_directories, "syncfs", lambda fd: flushed.append(os.listdir(fd)))
-    store.create("owner", write_tar(tmp_path / "upload.tar", entry("input", b"original")))
-    assert flushed == [["input"]]
+def restart(tmp_path, *, is_orderly):
+    """Ends a boot of the node and of its machine, and starts the next ones."""
+    detector = PowerFailureDetector(tmp_path, "first")
+    detector.begin()
+    detector.is_shutting_down = is_orderly
+    detector.close()
+    PowerFailureDetector(tmp_path, "second").begin()
+
+
+@pytest.mark.parametrize("case", ["reboot", "power failure", "empty manifest", "older client"])
+def test_download_keeps_originals_after_a_power_failure(store, tmp_path, monkeypatch, case):
+    (local := tmp_path / "local").mkdir()
+    (local / "input").write_text("original")
+    pack(local, tmp_path / "upload.tar")
+    directory_id = store.create("owner", tmp_path / "upload.tar")
+    (store.path(directory_id) / "input").write_text("")
+    if case == "empty manifest":
+        store.path(directory_id).with_name("manifest.json").write_text("")
+    if case == "older client":
+        monkeypatch.setattr("maxwell.client.work_directory.DAMAGED", "/unknown")
+    restart(tmp_path, is_orderly=case == "reboot")
+    warnings, is_complete = download(store, directory_id, local, tmp_path)
+    expected = {"input": ""} if case == "reboot" else {"input": "original", "input.job": ""}
+    assert {path.name: path.read_text() for path in local.iterdir()} == expected
+    assert is_complete
+    assert ("may be incomplete" in str(warnings)) == (case in ("power failure", "empty manifest"))
+
+
+def test_directories_are_flushed_only_at_shutdown(store, tmp_path, monkeypatch):
+    calls = []
+    libc = SimpleNamespace(syncfs=lambda _: calls.append(list(tmp_path.glob("unflushed*"))) or 0)
+    monkeypatch.setattr("maxwell.util.syscalls._libc", lambda: libc)
+    restart(tmp_path, is_orderly=True)
+    for _ in range(2):
+        store.create("owner", write_tar(tmp_path / "upload.tar", entry("input", b"original")))
+    assert not calls
+    restart(tmp_path, is_orderly=True)
+    assert calls == [[tmp_path / "unflushed-first"]]

@@ -28,6 +28,7 @@ from maxwell.util.archive.largest_entry import exclusion_hint
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
+    DAMAGED,
     DELETED,
     EXCLUDE,
     ORIGIN,
@@ -143,6 +144,7 @@ def write_results(
         directory.mkdir(parents=True, exist_ok=True)
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
         deleted = map(str, before.pop(DELETED, ())[1:])
+        policy = policy._replace(keeps_originals=before.pop(DAMAGED, None) is not None)
         exclude = requested_patterns({"exclude": list(before.pop(EXCLUDE, ())[1:])})
         # The node wrote the manifest, and no upload has a repository.
         before = {path: entry for path, entry in before.items() if ".git" not in path.split("/")}

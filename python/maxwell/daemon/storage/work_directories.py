@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
+from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, UploadError
 from maxwell.errors import NodeError
@@ -29,9 +30,9 @@ from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import check_archive
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.directory_quota import DIRECTORY_OVERHEAD_BYTES, QUOTA_BYTES, owner_bytes
-from maxwell.util.syscalls import syncfs
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
+    DAMAGED,
     DELETED,
     EXCLUDE,
     ORIGIN,
@@ -100,6 +101,10 @@ class WorkDirectories:
     def manifest(self, directory_id: str) -> bytes:
         """Returns the uploaded paths and the job's deletions as JSON. Raises MX2002 if gone."""
         manifest = self._uploaded(directory_id)
+        if damage_mark(self.path(directory_id)).exists():
+            # A client that does not know `DAMAGED` replaces only the files that are listed.
+            kept = {path: entry for path, entry in manifest.items() if entry[0] == stat.S_IFDIR}
+            return json.dumps(kept | {DAMAGED: [stat.S_IFDIR]}).encode()
         with suppress(OSError), open_directory(self.path(directory_id)) as fd:
             present = {entry.path for entry in walk(fd, SkippedPaths().add)}
             if deleted := manifest.keys() - present - {ORIGIN, EXCLUDE}:
@@ -109,6 +114,8 @@ class WorkDirectories:
     def _uploaded(self, directory_id: str) -> dict[str, list[object]]:
         try:
             return json.loads((self._root / directory_id / _MANIFEST).read_bytes())
+        except ValueError:  # A power failure has damaged it, so every file counts as changed.
+            return {}
         except FileNotFoundError:
             raise NodeError(
                 "the job's directory no longer exists on the node",
@@ -179,10 +186,6 @@ class WorkDirectories:
         if exclude:
             manifest[EXCLUDE] = (stat.S_IFDIR, *exclude)
         files.with_name(_MANIFEST).write_text(json.dumps(manifest))
-        if archive is not None:
-            # A file that a power failure had emptied would be downloaded as the job's change.
-            with open_directory(files) as fd:
-                syncfs(fd)
 
 
 def _disk_full_error() -> InsufficientStorage:

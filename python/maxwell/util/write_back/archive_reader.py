@@ -42,6 +42,8 @@ DELETED: Final = "/"
 """The manifest entry that lists the paths that the job has deleted, after a type."""
 EXCLUDE: Final = "/exclude"
 """The manifest entry that lists the patterns of the job's `exclude`, after a type."""
+DAMAGED: Final = "/damaged"
+"""The manifest entry that is present if a power failure may have damaged the job's files."""
 
 
 def extract_all(source: Path, root: Path) -> Manifest:
