@@ -143,7 +143,7 @@ def stored_rows(world):
 def on_row(world, holds, action):
     """Calls `action` when NATS first stores a job's row of which `holds` is true.
 
-    No node has learnt of the write yet. Returns a future of the row.
+    The acknowledgement has been sent, but has not arrived. Returns a future of the row.
     """
     found = world.loop.create_future()
 
