@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
 
 from msgspec.structs import replace
 
-from cluster.fake_member import FakeMember
 from heat.controller_cluster import make_controller
 from maxwell.cluster.core.config import ClusterConfig
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.heat.settings_scaling import UNIT_MW
 
 
+def hot_node(*frozen: str) -> Any:
+    """Returns the parts of node a that thermal migration uses. Only node b has spare power."""
+    core = Reconciler("a", "id-a", rng=Random(1))
+    core.epoch = 1
+    for name, room_mw in (("a", 0), ("b", 1_000_000)):
+        core.on_node_update(NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw), 1, 0)
+    jobs = SimpleNamespace(is_frozen=frozen.__contains__)
+    return SimpleNamespace(reconciler=core, local_jobs=jobs, now_ms=int, wake=lambda: None)
+
+
 def test_low_power_job_migrates_off_sleeping_node() -> None:
-    home = cast("Any", FakeMember())
-    home.local_jobs = SimpleNamespace(is_frozen=lambda name: name == "frozen")
-    home.wake = lambda: None
+    home = hot_node("frozen")
     core = home.reconciler
     core.on_node_update(replace(core.nodes["a"], heat="asleep"), 2, 0)
     for number, (name, restart) in enumerate(
@@ -39,8 +48,7 @@ def test_low_power_job_migrates_off_sleeping_node() -> None:
 
 
 def test_gpu_power_does_not_count_as_cpu_heat() -> None:
-    home, controller = cast("Any", FakeMember()), make_controller()
-    home.local_jobs = SimpleNamespace(is_frozen=lambda _: False)
+    home, controller = hot_node(), make_controller()
     core = home.reconciler
     core.has_lease = lambda _: True
     row = JobRow(name="job", id="ab" * 16, home="a", work="{}", state="running", gpus=1)
