@@ -1,4 +1,7 @@
-"""A seeded, single-threaded cluster simulation that runs the real reconciler.
+"""A seeded model of a cluster, in which only the reconciler is real.
+
+It serves the tests that `tests/simulation` cannot run: VM moves, the GPU queue, and placement by
+memory, heat and price. Test everything else there.
 
 Only the store's compare-and-set is reliable. Requests and replies are lost or delayed, nodes pause,
 crash and restart, and clocks drift. With every third seed, the nodes behave as in a cluster that is
@@ -15,8 +18,6 @@ from random import Random
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
-
-END_MS = 600_000
 
 
 class FakeStore:
@@ -55,7 +56,7 @@ class Node:
         self.processes: dict[tuple[str, int], Process] = {}
         self.lease = actions.Lease(0, 0)
         """The last lease sent to the cells."""
-        self.is_stopped = self.is_dead = self.is_partitioned = self.needs_resync = False
+        self.is_stopped = self.is_dead = self.is_partitioned = False
         self.boot()
 
     def new_reconciler(self) -> Reconciler:
@@ -108,7 +109,7 @@ class Node:
         simulation, boot_token = self.simulation, self.boot_token
 
         def deliver() -> None:
-            is_valid = boot_token is self.boot_token and simulation.store.revision >= revision
+            is_valid = boot_token is self.boot_token
             if is_valid and self.is_online and simulation.rng.random() > 5 * simulation.loss_rate:
                 handle(name, row, revision, self.now)
 
@@ -147,7 +148,7 @@ class Node:
                 simulation.schedule(1_000, lambda core=self.core: self.scan(core))
             case _ if not self.is_online or simulation.rng.random() < simulation.loss_rate:
                 pass
-            case actions.Announce(row, revision) if revision <= simulation.store.revision:
+            case actions.Announce(row, revision):
                 for node in simulation.nodes:
                     simulation.deliver_update(node, "member", row, revision)
             case actions.Notify(names, row, revision):
@@ -413,36 +414,8 @@ class Simulation:
                     self.schedule(at, node.restart_api_process)
             at += self.rng.randrange(2_000, 60_000)
 
-    def schedule_partitions(self, until_ms: int) -> None:
-        """Partitions random nodes in turn, for about the failure detection timeout."""
-        for at in range(130_000, until_ms, 35_000):
-            node, duration_ms = self.rng.choice(self.nodes), self.rng.randrange(21_000, 34_000)
-            self.schedule(at, lambda node=node: setattr(node, "is_partitioned", True))
-            self.schedule(
-                at + duration_ms, lambda node=node: setattr(node, "is_partitioned", False)
-            )
-
-    def roll_back(self, rows: dict, revision: int) -> None:
-        """Restores the store from a backup; each node detects the rollback independently."""
-        self.store.rows, self.store.revision = dict(rows), revision
-        for node in self.nodes:
-            self.schedule(
-                self.rng.randrange(100, 9_000), lambda node=node: self.detect_rollback(node)
-            )
-
-    def detect_rollback(self, node: Node) -> None:
-        if node.is_dead or node.is_stopped:
-            node.needs_resync = True
-            return
-        node.core.on_rollback(node.now)
-        for (kind, name), (row, revision) in self.store.rows.items():
-            node.on_update(kind, name, row, revision)
-
     def resume(self, node: Node) -> None:
         """Resumes a paused node and checks that no job runs twice."""
         node.is_stopped = False
         self.check()
-        if node.needs_resync:
-            node.needs_resync = False
-            self.detect_rollback(node)
         node.reconcile()

@@ -1,4 +1,8 @@
-"""A node takes a queued job only when it has room, and nothing waits forever."""
+"""A node takes a queued job only when it has room, and nothing waits forever.
+
+These cases need uneven memory, heat, prices or many nodes, or set the reconciler's state directly.
+The others are in `tests/simulation/test_queue.py`.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -47,18 +51,6 @@ class Quiet(Simulation):
         self.wait()
 
 
-@pytest.mark.parametrize(
-    ("needs", "per_node"),
-    [({}, 2), ({"cores": 2}, 1), ({"cores": 0}, 1), ({"memory_bytes": 3 * GIB}, 1)],
-)
-def test_job_waits_for_cores_and_memory(needs, per_node):
-    cluster = Quiet()
-    cluster.add(*"abcdef", **needs)
-    assert sorted(cluster.running.values()) == ["n0"] * per_node + ["n1"] * per_node
-    cluster.finish(min(cluster.running))
-    assert (len(cluster.running), len(cluster.started)) == (2 * per_node, 2 * per_node + 1)
-
-
 def test_large_job_goes_to_the_node_that_has_its_memory():
     cluster = Quiet(3)
     cluster.nodes[2].core.metrics = replace(cluster.nodes[2].core.metrics, memory_bytes=16 * GIB)
@@ -66,19 +58,6 @@ def test_large_job_goes_to_the_node_that_has_its_memory():
     cluster.add("a", memory_bytes=8 * GIB)
     cluster.add("larger-than-all", memory_bytes=64 * GIB)
     assert cluster.running["a"] == "n2" != cluster.running["larger-than-all"]
-
-
-def test_sleeping_job_frees_its_core_and_a_pinned_process_takes_one():
-    cluster = Quiet(1)
-    core = cluster.nodes[0].core
-    loads = {"pinned": ProcessLoad(99, is_idle=False, memory_bytes=0)}
-    core.capacity.on_sample(loads, 4 * GIB)
-    cluster.add("a", "b")
-    assert [*cluster.running] == ["a"]
-    loads["a"] = ProcessLoad(core.attempts["a"].pid, is_idle=True, memory_bytes=0)
-    core.capacity.on_sample(loads, 4 * GIB)
-    cluster.wait()
-    assert [*cluster.running] == ["a", "b"]
 
 
 def test_endless_jobs_do_not_keep_others_out_of_the_auction():
@@ -89,16 +68,6 @@ def test_endless_jobs_do_not_keep_others_out_of_the_auction():
     assert [*cluster.running] == ["a-1", "a-2", "urgent"]
     cluster.wait(4 * STALL_MS)
     assert [*cluster.running] == ["a-1", "a-2", "urgent", "patient"]
-
-
-@pytest.mark.parametrize("batch", ["", "j"])
-def test_retries_visit_other_nodes_first(batch):
-    cluster = Quiet(3)
-    cluster.add("j", restart="on-failure", retries=5, batch=batch)
-    for _ in range(3):
-        cluster.finish("j", has_failed=True)
-    nodes = [node for _, _, node, _ in cluster.started]
-    assert (sorted(nodes[:3]), nodes[3]) == (["n0", "n1", "n2"], nodes[0])
 
 
 def test_returned_home_node_claims_nothing_until_it_has_its_accounts():

@@ -1,4 +1,7 @@
-"""Adds VMs to the cluster simulation. Nodes follow the steps of `maxwell.cluster.jobs.vms`."""
+"""Adds VMs, which `tests/simulation` does not have, to the model in `cluster.simulation`.
+
+Nodes follow the steps of `maxwell.cluster.jobs.vms`.
+"""
 
 from __future__ import annotations
 
