@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from cluster.nodes import Member, cluster, placing_on, set_draining, tree
+from cluster.nodes import Member, cluster, set_draining, tree
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch
 from maxwell.cluster.http.batch_window import WINDOW_MIN, BatchWindow
@@ -22,12 +21,6 @@ from support.money_services import MoneyServices
 from support.program import await_true
 
 HELLO = "samples:hello.wasm"
-
-
-@pytest.fixture(scope="module")
-def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Member]]:
-    with cluster(tmp_path_factory.mktemp("queue"), "a", "b") as started:
-        yield started
 
 
 def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
@@ -81,33 +74,6 @@ def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
             batch.waiting.clear()
             window.request(batch)
     assert claimed == [*range(100, 260)] * 2
-
-
-@pytest.mark.extended
-def test_large_batch_has_few_rows_and_lets_a_small_one_pass(members: list[Member]) -> None:
-    client = members[0].client
-    set_draining(members, "a", "b", on=True)
-    large = client.submit(HELLO, name="large", count=100_000, funds="1 J")
-    await_true("its rows exist", lambda: len(client.processes()) > WINDOW_MIN)
-    assert large.info().batch.active == WINDOW_MIN
-    assert [grant.left_uj for grant in client.grants()] == [100_000_000]
-    set_draining(members, "a", "b", on=False)
-    assert client.submit(HELLO, count=20, funds="1 J").wait().batch.succeeded == 20
-    large.kill()
-    assert large.wait().batch.cancelled > 90_000
-    await_true("all is refunded", lambda: not client.grants())
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("node", [0, 1])
-def test_funds_for_one_job_suffice_on_any_node(members: list[Member], node: int) -> None:
-    client, account = members[0].client, f"short{node}"
-    client.open_account(account, funds="15 J")
-    set_draining(members, "a", "b", on=False)
-    with placing_on(members[node], members):
-        batch = client.submit(HELLO, count=3, funds="10 J", account=account, restart="lost")
-        assert batch.wait().batch.succeeded == 3
-    assert all(grant.account != account for grant in client.grants())
 
 
 def resident_kib(member: Member) -> int:

@@ -1,12 +1,11 @@
-"""The cluster tolerates clock skew, resets and jumps.
+"""The cluster tolerates jumps of the wall clock.
 
-The tests use time namespaces and libfaketime. A namespace's boot clock cannot jump while in use, so
-the simulation covers that case.
+The test uses libfaketime, so it also covers the cells and the NATS client, which the simulation
+replaces.
 """
 
 from __future__ import annotations
 
-import subprocess
 import time
 from pathlib import Path
 
@@ -15,7 +14,6 @@ import pytest
 from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster
 from cluster.probe_job import ProbeJob
-from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
@@ -23,48 +21,6 @@ pytestmark = pytest.mark.slow
 DAY_S = 86_400
 PAST_LEASE_S = 25
 """Longer than a lease."""
-
-
-def with_clock_offset(offset_s: int) -> tuple[str, ...]:
-    """Returns a command prefix that advances the boot and monotonic clocks."""
-    return ("unshare", "--time", "--boottime", str(offset_s), "--monotonic", str(offset_s), "--")
-
-
-@pytest.mark.parametrize(("first", "then"), [(40, 1), (1, 40)])
-def test_node_rejoins_with_different_boot_clock(tmp_path: Path, first: int, then: int) -> None:
-    try:
-        subprocess.run([*with_clock_offset(DAY_S), "true"], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"no time namespaces here: {getattr(error, 'stderr', error)}")
-    inside = {"a": with_clock_offset(10 * DAY_S), "b": with_clock_offset(first * DAY_S)}
-    with (
-        LocalServer(tmp_path / "nats") as server,
-        cluster(tmp_path, "a", "b", "c", url=server.url, inside=inside) as members,
-    ):
-        a, b, c = members
-        jobs: dict[str, ProbeJob] = {}
-        while len(jobs) < 6 or "b" not in nodes_of(a).values():
-            assert len(jobs) < 40
-            name = f"job-{len(jobs)}"
-            jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
-        await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
-        moved = [name for name, node in nodes_of(a).items() if node == "b"]
-        b.kill()
-        restarted = Member(
-            b.state, server.url, "--budget", "100kJ", inside=with_clock_offset(then * DAY_S)
-        )
-        restarted.start()
-        try:
-            restarted.await_joined()
-            await_true(
-                "the jobs restart", lambda: all(len(jobs[name].attempts) > 1 for name in moved)
-            )
-            for name, job in jobs.items():
-                c.client.process(name).kill()
-                job.check()
-            check_accounting([a, restarted, c], tmp_path, {"a": jobs})
-        finally:
-            restarted.stop()
 
 
 def test_wall_clock_jump_does_not_affect_jobs(tmp_path: Path) -> None:

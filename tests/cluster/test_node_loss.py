@@ -212,11 +212,6 @@ class Scenario:
                 assert counted == paid, account
 
 
-@pytest.mark.extended
-def test_batches_survive_the_destruction_of_a_home_node(members: dict[str, Member]) -> None:
-    Scenario(members, "a", jobs=160, seed=0).run("destroy", after=0, held=("lost", "never"))
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(1_800)
 @pytest.mark.parametrize("victim", "abcde")

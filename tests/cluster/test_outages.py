@@ -59,6 +59,7 @@ def test_crashed_peer_and_nats_outage_are_reported(tmp_path):
         for listing in (a.client.processes, a.client.accounts, a.client.grants):
             listing()
             assert a.client.missing_nodes == "b"
+        assert "did not respond: b" in run(a, "report").err
 
         nats.kill()
         await_state(a, "disconnected")

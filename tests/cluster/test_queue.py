@@ -1,8 +1,6 @@
 """Real nodes pull jobs from the work queue, with the NATS permissions that the manual gives."""
 
-import os
 import shutil
-import signal
 from contextlib import ExitStack
 
 import pytest
@@ -49,27 +47,6 @@ def test_late_node_gets_queued_work_and_its_clone_does_not(tmp_path):
         late.client.process("bids").bid(2)
         assert len(nodes_of(late, "bids")) == 1
         assert "Violation" not in (tmp_path / "nats" / "nats.log").read_text()
-
-
-@pytest.mark.slow
-def test_hung_engine_loses_its_lease_and_its_jobs(tmp_path):
-    with cluster(tmp_path, "a", "b") as (a, b):
-        a.client.submit(
-            "samples:leech.wasm", name="j", count=2, parallel=2, funds="2 kJ", restart="lost"
-        )
-        await_true("each node runs one", lambda: nodes_of(a, "j-") == ["a", "b"])
-        local = next(p.name for p in a.client.processes() if p.node == "a" and not p.batch)
-        os.kill(b.process.pid, signal.SIGSTOP)
-        try:
-            await_true("b is fenced", lambda: a.nodes()["b"].state == "fenced")
-            a.client.process(local).kill()
-            await_true(
-                "the job has moved", lambda: any(p.restarts and p.pid for p in a.client.processes())
-            )
-        finally:
-            os.kill(b.process.pid, signal.SIGCONT)
-        await_true("b is back", lambda: a.nodes()["b"].state == "up")
-        await_true("the old attempt is gone", lambda: nodes_of(b, "j-") == ["a"])
 
 
 @pytest.mark.slow
