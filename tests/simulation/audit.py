@@ -107,8 +107,10 @@ class Audit:
         self._require(
             not (earlier and job.restart == "never"), "runs once", lambda: f"{attempt} started"
         )
+        # A job that is killed while it is reserved stops when its node learns of that.
+        is_stopping = submitted.is_killed and job.stored_result == (attempt.node.name, 0)
         self._require(
-            job.result is None and job.stored_result is None,
+            is_stopping or (job.result is None and job.stored_result is None),
             "one result",
             lambda: f"{attempt} started after the job had ended",
         )

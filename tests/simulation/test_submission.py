@@ -2,8 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from simulation.machine.programs import Compute, Script
 from simulation.scenario import simulated
+from simulation.world import attempted
 
 
 @simulated
@@ -18,3 +21,21 @@ async def test_submission_succeeds_if_its_job_is_killed_before_it_starts(world):
     await world.kill(job)
     await submission
     assert ((await world.wait(job)).outcome, job.attempts) == ("killed", [])
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+@simulated
+async def test_job_that_is_killed_while_it_compiles_never_runs(world, is_disk_full):
+    (a,) = await world.cluster("a")
+    a.compile_s = 3
+    job = world.define(a, "job", Script((Compute(1),)))
+    submission = asyncio.create_task(attempted(world.send(job)))
+    await asyncio.sleep(1)
+    a.disk.is_full = is_disk_full
+    await world.kill(job)
+    await asyncio.sleep(5)
+    a.disk.is_full = False
+    await submission
+    await asyncio.sleep(5)
+    assert (await world.wait(job)).outcome == "killed"
+    assert not any(attempt.cpu_ns for attempt in job.attempts)

@@ -408,7 +408,7 @@ class LocalJobs:
         """Asks the engine to kill a job's process; `_monitor` handles the exit."""
         self._stopping[kill.name, fence] = kill  # The attempt may not have started yet.
         with suppress(MaxwellError):
-            await self._engine.request(kill, messages.ProcessList)
+            await self._engine.request(replace(kill, is_binding=True), messages.ProcessList)
 
     async def _send(self, request: messages.Lease | messages.Renew) -> None:
         with suppress(MaxwellError):  # The process or engine has exited.

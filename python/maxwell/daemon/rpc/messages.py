@@ -124,6 +124,11 @@ class Kill(msgspec.Struct, frozen=True, tag="end"):
     name: str
     reason: str
     cause: Cause = "kill_requested"
+    is_binding: bool = False
+    """Whether the cluster has already decided it, so that it must not fail.
+
+    It then applies on a full disk too, and to a process that is still compiling.
+    """
 
 
 class Pause(msgspec.Struct, frozen=True, tag="pause"):

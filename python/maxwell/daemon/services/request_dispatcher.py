@@ -387,6 +387,8 @@ class RequestDispatcher:
             refusal = self.storage_error or self._shutdown_error
             if isinstance(request.operation, ledger_messages.ExportLedgers):
                 refusal = self.storage_error  # Jobs settle their charges during shutdown.
+            elif isinstance(request.operation, messages.Kill) and request.operation.is_binding:
+                refusal = self._shutdown_error
             if refusal is not None and not isinstance(request.operation, _READ_ONLY_REQUESTS):
                 raise refusal
             if request.grant:
@@ -404,7 +406,9 @@ class RequestDispatcher:
                 return self.batches.sync(operation)
             case messages.ListProcesses():
                 return messages.ProcessList(self._list(operation))
-            case messages.GetProcess(name, True) if self._submissions.is_compiling(name):
+            case messages.GetProcess(name, awaits_admission=True) | messages.Kill(
+                name, is_binding=True
+            ) if self._submissions.is_compiling(name):
                 self._awaiting_admission.append(messages.RpcRequest(number, operation))
                 return None
             case messages.GetProcess(name=name):
