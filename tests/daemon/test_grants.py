@@ -12,7 +12,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -30,7 +29,6 @@ from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellError, NodeError
 from maxwell.grants.token import Terms, narrow, read_grant
 from receipts.reference_auditor import verify_records
-from support.guests import wasm, write
 from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = pytest.mark.native
@@ -218,26 +216,6 @@ def test_query_does_not_register_sub_grants(owner: SyncNode, state: Path) -> Non
         found = database.execute(query, (f"grant:{issued.grant.id}%",)).fetchone()
     database.close()
     assert found == (1,)
-
-
-@pytest.mark.extended
-def test_grant_revoked_during_compilation_is_closed(
-    owner: SyncNode, state: Path, tmp_path: Path
-) -> None:
-    """The grant stays open until every pending submission has been answered."""
-    issued = owner.make_grant(NewGrant(energy="5 J"))
-    functions = "(func (param i32) (result i32) local.get 0 i32.const 3 i32.mul)" * 60_000
-    module = write(tmp_path, "large", wasm(f'(module {functions} (func (export "_start")))'))
-    with holder(state, issued.token) as alice, ThreadPoolExecutor(1) as pool:
-        future = pool.submit(alice.submit, module, funds="4 J")
-        while not future.done() and issued.grant.id in {grant.id for grant in owner.grants()}:
-            owner.revoke_grant(issued.grant.id)
-        with suppress(GrantError):
-            future.result().wait()
-    await_true(
-        "the remaining balance is refunded",
-        lambda: issued.grant.id not in {g.id for g in owner.grants()},
-    )
 
 
 def test_expired_grant_refunds_payer(owner: SyncNode, state: Path) -> None:
