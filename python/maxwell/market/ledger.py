@@ -656,21 +656,14 @@ class Ledger:
         lease.requests_paid += price
         return lease.is_open
 
-    def hold_call(self, account: str, credits: int, *, process: ProcessId | None = None) -> None:
-        """Reserves an account's credits for a model call, under `process` if one is given.
+    def hold_call(self, account: str, credits: int) -> None:
+        """Reserves an account's credits for a model call.
 
         Raises:
             InsufficientEnergy: MX1301 if the account has too few credits.
             LedgerError: MX1300 if the account does not exist.
         """
         self._withdraw(account, REQUESTS, credits, kind="request held")
-        if process is not None:
-            self._add_calls_held(process, credits)
-
-    def _add_calls_held(self, process: ProcessId, credits: int) -> None:
-        self._require_open_lease(process).calls_held += credits
-        if self._book.changed is not None:
-            self._book.changed.add(("lease", process))
 
     def settle_call(
         self, account: str, held: int, price: int, *, process: ProcessId | None = None
@@ -694,7 +687,6 @@ class Ledger:
             self._book.post(REQUESTS, source, price, kind="lease")
             lease.leased += price
             lease.requests_paid += price
-            self._add_calls_held(process, -held)
         self._book.post(source, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
         self._exclude_from_income(price)
@@ -718,6 +710,11 @@ class Ledger:
         would get back part of what they paid for energy that a model provider used.
         """
         self._sums.income_paid_up_to += credits
+
+    @property
+    def reserved_for_requests(self) -> int:
+        """The credits that are held for requests and model calls in flight."""
+        return self._book.balance(REQUESTS)
 
     def charge_lost(self) -> int:
         """Charges all outstanding reservations in full after a crash; returns the total.

@@ -110,5 +110,3 @@ class Lease(msgspec.Struct, array_like=True):
     sent_seen: int = 0
     staked_seen: int = 0
     is_open: bool = True
-    calls_held: int = 0
-    """The account's credits that are reserved for the process's model calls in flight."""

@@ -45,6 +45,7 @@ from maxwell.receipts.fields import (
 )
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
+from maxwell.records.model_bill import total
 from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
@@ -121,9 +122,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     gaps = {pid: bill_gap(ledger, pid, slots_of[pid], usage[pid]) for pid in leases if pid in usage}
     slots_of |= {pid: gap.slot for pid, gap in gaps.items()}
     gpus = {pid: _gpu_charges(lease) for pid, lease in leases.items()}
-    for pid, row in leases.items():
-        if held := row.lease.calls_held:  # The cost of the calls in flight is unknown.
-            ledger.settle_call(row.lease.account, held, held, process=pid)
+    _charge_calls_in_flight(ledger, leases, rows)
     returned = {pid: _close(ledger, pid, slots_of[pid], gpus[pid], warnings) for pid in leases}
     ledger.charge_lost()
     ended_s = persistent.store.written_s
@@ -271,6 +270,23 @@ def _gpu_charges(row: LeaseRow) -> GpuCharges | None:
     return GpuCharges(
         replace(bill, gaps=bill.gaps + 1), paid_credits=bill.energy_uj - row.gpu_owed_uj
     )
+
+
+def _charge_calls_in_flight(
+    ledger: Ledger, leases: dict[int, LeaseRow], rows: dict[int, ProcessRow]
+) -> None:
+    """Puts the credits that accounts had reserved for model calls on the callers' bills."""
+    unassigned = ledger.reserved_for_requests - sum(r.lease.requests_open for r in leases.values())
+    callers = {pid: rows[lease.number] for pid, lease in leases.items() if lease.number in rows}
+    paying = [p for p, r in callers.items() if r.config.models or r.config.account in ledger.grants]
+    # The others paid only if the node had a budget. If it had none, no credits are left for them.
+    others = [pid for pid, row in callers.items() if not row.config.has_unpaid_calls]
+    for pid in dict.fromkeys((*paying, *others)):
+        lease, bill = leases[pid].lease, total(callers[pid].models)
+        paid = lease.requests_paid + lease.requests_open
+        if (held := min(bill.energy_uj - bill.overrun_uj - paid, unassigned)) > 0:
+            ledger.settle_call(lease.account, held, held, process=pid)
+            unassigned -= held
 
 
 def _close(

@@ -281,7 +281,7 @@ class CallEnergy(_CallFunds):
         most = Room(headroom(self._ledger, self._entry), from_account).usable
         outside = units if most is None else min(units, most)
         if outside and self.is_paid:
-            self._ledger.hold_call(self._account, outside, process=self._entry.pid)
+            self._ledger.hold_call(self._account, outside)
         self._outside_held += outside
         self.reserved += units
         if units > outside:
