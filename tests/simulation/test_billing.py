@@ -208,9 +208,7 @@ async def test_share_left_by_a_restart_is_refunded_once_no_write_can_refer_to_it
     assert await submission is None
     await asyncio.sleep(REFUND_S)
     assert (await reserved(a), stored_rows(world)) == (10 * J, {})
-    await asyncio.sleep(REFUND_S)
-    await attempted(world.status(job))  # Node a finds a late row between two sweeps.
-    await settled(a)
+    await settled(a)  # No request makes node a read the late row.
     assert len(job.attempts) == is_row_late
 
 

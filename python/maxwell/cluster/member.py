@@ -269,6 +269,9 @@ class Member:
     async def find_job(self, name: str) -> JobRow | None:
         return await self._rows.find_job(name)
 
+    async def scan_jobs(self) -> bool:
+        return await self._rows.scan_jobs()
+
     async def load_nodes(self) -> dict[str, NodeRow]:
         return await self._rows.load_nodes()
 

@@ -121,17 +121,22 @@ class ReservationClient:
         revoked = ahead - listing.credits.keys()
         for shares in ranges:
             shares[:] = (share for share in shares if share not in revoked)
-        rows = (row for row in self._member.reconciler.unsettled.values() if row.home == home)
-        used = {share for row in rows for share in _shares_of(row)}
+        used = self._shares_in_rows(home)
         self._issued_ms = {
             s: ms for s, ms in self._issued_ms.items() if now_ms - ms < IN_TRANSIT_MS
         }
         unused = listing.credits.keys() - {*used, *ahead, *pending, *self._issued_ms}
         self._sweeps[home] = (self._member.now_ms(), unused)
-        await self.release(unused & suspects)
+        # A write by a process that has died may have been stored after this one's first scan.
+        if unused & suspects and await self._member.scan_jobs():
+            await self.release((unused & suspects) - self._shares_in_rows(home))
         if swept_ms is None:
             for share in used - listing.credits.keys():
                 await self.is_open(share)  # Removes the expiry of a reservation from aac8372.
+
+    def _shares_in_rows(self, home: str) -> set[str]:
+        rows = (row for row in self._member.reconciler.unsettled.values() if row.home == home)
+        return {share for row in rows for share in _shares_of(row)}
 
 
 def _shares_of(row: JobRow) -> list[str]:

@@ -229,6 +229,15 @@ class RowSync:
                     await self.store.scan("node")
         return self._reconciler.members
 
+    async def scan_jobs(self) -> bool:
+        """Caches every stored row that this node needs. Returns whether that succeeded."""
+        assert self.store is not None
+        try:
+            await self.store.scan("job")
+        except (TimeoutError, NatsError):
+            return False
+        return True
+
     # Writes.
 
     async def execute(self, action: actions.StoreAction) -> None:
@@ -247,9 +256,7 @@ class RowSync:
             case actions.ReadJob(name):
                 await self._read(name, self._reconciler.watch.on_read)
             case actions.ScanJobs():
-                try:
-                    await self.store.scan("job")
-                except (TimeoutError, NatsError):
+                if not await self.scan_jobs():
                     await asyncio.sleep(1)
                     self._reconciler.watch.reload()
                 self._reconciler.watch.on_scanned()
