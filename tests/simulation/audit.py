@@ -7,6 +7,7 @@ from maxwell.cluster.core import row_versions
 from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.daemon.main_loop import OPENING_S
 from maxwell.errors import InternalError
+from maxwell.records.model_bill import total
 from simulation import charges
 from simulation.charges import Bounds
 
@@ -22,6 +23,7 @@ class Audit:
         """The funds of each account that has no income, by its home and name."""
         self._totals, self._daily_limits = {}, {}
         self._daily_invoices = Counter()
+        self._fences, self._shares, self._stored_costs = {}, set(), Counter()
         self._consumed_max, self._spent_max = Counter(), Counter()
         """The latest upper bounds. They only grow, so most steps need not compute them."""
 
@@ -168,6 +170,13 @@ class Audit:
             key = job.home, job.account, (self._world.unix_s + self._world.loop.time()) // DAY_S
             self._daily_invoices[key] += price
             invoices.append(("daily limit", job.account, self._daily_invoices[key], limit))
+        stored = self._stored_costs.get(job.name)
+        if stored is not None and job.restart != "never" and job.spend_max_microusd:
+            self._require(
+                stored >= job.invoice_microusd or self._world.nats.has_rolled_back,
+                "spend limit",
+                lambda: f"{attempt} made a call that a restart on another node would not count",
+            )
         for kind, name, invoice, limit in invoices:
             if limit is not None and invoice > limit:
                 self._world.fail(kind, f"{name} was invoiced {invoice:,} microUSD of {limit:,}")
@@ -186,8 +195,27 @@ class Audit:
                 lambda: f"{job.name} ended with process {job.stored_result}, and then {result}",
             )
             job.stored_result = result
+        if not (row.superseded_on or self._world.nats.has_rolled_back):
+            self._check_row(row)
         lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]
         return f": {row.state} on {row.node} fence {row.fence} pid {row.pid} {row.grants} {lives}"
+
+    def _check_row(self, row):
+        self._stored_costs[row.name] = total(row.usage.models).cost_microusd
+        if row.pid and row.state in ("running", "ended"):
+            fence = self._fences.setdefault((row.id, row.node, row.pid), row.fence)
+            self._require(
+                fence == row.fence,
+                "one result",
+                lambda: f"attempts {fence} and {row.fence} of {row.name} are the same process",
+            )
+        for share in () if row.fence else sorted({*row.grants} - self._shares):
+            self._shares.add(share)
+            self._require(
+                share.partition(".")[0].encode() in self._world.replicas(),
+                "acknowledged change is replicated",
+                lambda: f"no takeover would find a share of {row.name}: {row.grants}",
+            )
 
     def on_status(self, job, status):
         """Checks a status that a client has received."""

@@ -9,10 +9,20 @@ from simulation.client import NoReplyError
 from simulation.machine.programs import Compute, Script
 from simulation.recovery import close_books, eventually, recover, settle
 from simulation.workload import Workload
-from simulation.world import MIDDAY_S, J
+from simulation.world import MIDDAY_S, J, attempted
 
 EXPECTED_FAILURES = {"killed job runs again": "an acknowledged kill is not stored"}
 """The invariants that are known not to hold; see `test_expected_failures.py`."""
+TAKEOVER_S = 35
+MOMENTS = (
+    r"(\w) stores \S+ at \d+: waiting",
+    r"(\w) stores \S+ at \d+: reserved",
+    r"(\w) stores \S+\.ledger\.",
+    r"on (\w) starts",
+    r"on (\w) calls a model",
+    r"on (\w) ends",
+)
+"""Events in the trace that open a short window for a fault, and the nodes that they concern."""
 
 
 async def run_seed(world):
@@ -61,7 +71,7 @@ def _fault_kinds(world, nodes):
 
 
 async def _disturb(world, nodes, workload):
-    """Sends requests and injects faults, often within milliseconds of a submission."""
+    """Sends requests and injects faults, often within milliseconds of an event."""
     rng, kinds = world.rng, _fault_kinds(world, nodes)
     homes = nodes[: rng.choice((1, 1, len(nodes)))]
     may_destroy = len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.1
@@ -71,8 +81,7 @@ async def _disturb(world, nodes, workload):
             for _ in range(rng.randint(1, 5)):
                 tasks.create_task(workload.submit(workload.define_job(home)))
                 await asyncio.sleep(rng.choice((0, 0.01, 0.3)))
-            await asyncio.sleep(rng.choice((0.03, 0.03, 1, 3)) * rng.random())
-            node = rng.choice((home, rng.choice(nodes)))
+            node = await _await_moment(world) or rng.choice((home, rng.choice(nodes)))
             if may_destroy and rng.random() < 0.5:
                 may_destroy = False
                 world.counts["destroyed node"] += 1
@@ -83,6 +92,30 @@ async def _disturb(world, nodes, workload):
             for _ in range(rng.randint(0, 3)):
                 await asyncio.sleep(rng.expovariate(1))
                 tasks.create_task(workload.act())
+        if len(nodes) > 1 and rng.random() < 0.15:
+            await _take_over(world, rng.choice(homes), workload)
+
+
+async def _await_moment(world):
+    """Waits for the time of the next fault. Returns the node that it should hit, if any."""
+    rng = world.rng
+    if rng.random() < 0.5:
+        await asyncio.sleep(rng.choice((0.03, 0.03, 1, 3)) * rng.random())
+        return None
+    match = await world.next_note(rng.choice(MOMENTS), timeout_s=3)
+    await asyncio.sleep(rng.choice((0, 0.003)) * rng.random())
+    return match and world.nodes[match[1]]
+
+
+async def _take_over(world, home, workload):
+    """Keeps a home away, while peers run its jobs, until one of them holds its accounts."""
+    await attempted(home.client.drain())
+    for _ in range(4):
+        await workload.submit(workload.define_job(home))
+    await world.next_note(rf"on [^{home.name}] ends", timeout_s=5)
+    await asyncio.sleep(world.rng.random())
+    if not (home.is_destroyed or world.counts["rollback"]):
+        await _inject(world.rng.choice((faults.crash, faults.partition)), home, TAKEOVER_S)
 
 
 async def _inject(fault, node, duration_s):

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from simulation.machine.programs import Call, Compute, Script
 from simulation.scenario import simulated
+from simulation.steps import drain, funded_cluster, on_row
 from simulation.world import J, attempted
 
 
@@ -114,3 +115,15 @@ async def test_call_in_flight_at_a_crash_is_on_no_other_jobs_bill(world):
     await a.start()
     unpaid, paid = [(await world.wait(job)).paid_credits for job in jobs]
     assert unpaid < call.bound.energy_uj < paid
+
+
+@simulated
+async def test_retry_that_the_engine_lost_is_not_confused_with_the_attempt_before(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    on_row(world, lambda row: row.fence == 2, lambda: b.fail_at_commit(b.crash_engine))
+    script = Script((Compute(1),), exit_codes=(1, 0))
+    job = await world.submit(a, "job", script, restart="on-failure", retries=1, funds="10 J")
+    await world.until(lambda: not b.is_up)
+    await b.start()
+    assert (await world.wait(job)).exit_code == 0

@@ -2,12 +2,10 @@
 
 import asyncio
 import shutil
-import zlib
 
 import pytest
 
 from maxwell.client import requests
-from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
 from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.errors import GrantError
@@ -35,11 +33,6 @@ from simulation.steps import (
     why,
 )
 from simulation.world import J, attempted
-
-
-def replica(world):
-    chunks = world.nats.last(STREAM, f"{SUBJECTS}ledger.>").values()
-    return b"".join(zlib.decompress(chunk) for chunk in chunks if chunk)
 
 
 def is_paused(status):
@@ -100,9 +93,9 @@ async def test_replica_has_each_acknowledged_revocation_and_no_secrets(world):
     token = (await world.make_grant(a, "10 J")).token
     for count in range(1, 4):
         await a.client.ask(requests.revoke_grant(narrow(token, Terms(energy_uj=count * J))))
-        assert replica(world).count(b'"is_revoked":true') >= count
-    assert all(key in replica(world) for key in (b"results/done", b"batches/active", b"single"))
-    assert not any(secret.encode() in replica(world) for secret in ("hunter2", token))
+        assert world.replicas().count(b'"is_revoked":true') >= count
+    assert all(key in world.replicas() for key in (b"results/done", b"batches/active", b"single"))
+    assert not any(secret.encode() in world.replicas() for secret in ("hunter2", token))
 
 
 @pytest.mark.parametrize("how", ["backup", "disk image"])

@@ -6,11 +6,14 @@ import hashlib
 import inspect
 import io
 import random
+import re
 import traceback
+import zlib
 from collections import Counter
 
 from maxwell.api.models import NewAccount, NewGrant
 from maxwell.client import requests
+from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.errors import MaxwellError
 from simulation.audit import Audit
@@ -64,6 +67,7 @@ class World:
         self.root = self.nats = self._main = self._violation = None
         self._tolerated, self._on_note = tolerated, on_note
         self._is_over = False
+        self._awaited = []
 
     def run(self, scenario):
         """Returns the scenario's result, or raises its error or the first `ViolationError`."""
@@ -107,6 +111,19 @@ class World:
             self.trace.append(line)
             if self._on_note is not None:
                 self._on_note(line)
+            for pattern, found in self._awaited:
+                if not found.done() and (match := re.search(pattern, text)):
+                    found.set_result(match)
+
+    async def next_note(self, pattern, timeout_s):
+        """Returns the next match in the trace, at the instant of that event, or else None."""
+        self._awaited.append(awaited := (pattern, self.loop.create_future()))
+        try:
+            return await asyncio.wait_for(awaited[1], timeout_s)
+        except TimeoutError:
+            return None
+        finally:
+            self._awaited.remove(awaited)
 
     @property
     def digest(self):
@@ -148,6 +165,11 @@ class World:
     def add_node(self, name, **settings):
         node = self.nodes[name] = Node(self, name, **settings)
         return node
+
+    def replicas(self):
+        """Returns the text of the ledgers that NATS stores."""
+        chunks = self.nats.last(STREAM, f"{SUBJECTS}ledger.>").values()
+        return b"".join(zlib.decompress(chunk) for chunk in chunks if chunk)
 
     @property
     def survivors(self):

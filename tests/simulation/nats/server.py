@@ -40,7 +40,7 @@ class NatsServer:
         on_store=None,
         is_replicated=True,
     ):
-        self.is_running = True
+        self.is_running, self.has_rolled_back = True, False
         self.clients = []
         self.callback_errors = []
         self._network = Network(rng, latency_s)
@@ -137,6 +137,7 @@ class NatsServer:
         """Stops the server if it runs, and starts it from an older copy of the store."""
         self.stop()
         self._jetstream.load(snapshot)
+        self.has_rolled_back = True
         self.start()
 
     def clear_faults(self):
