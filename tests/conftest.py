@@ -12,9 +12,12 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
+from support.fork_server import ForkServer
 from support.vm import vm_environment
 
 __all__ = ["vm_environment"]
+
+pytest_plugins = ["support.cpu_time"]
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 
@@ -63,6 +66,27 @@ LONG_WAITS = (
     "tests/cluster/test_leader.py",
 )
 """Modules that wait for leases to expire. Started last, they would leave the cores idle."""
+
+
+FORK_SERVER = ForkServer()
+FORKING_TESTS = ("tests/conformance/",)
+"""Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "no_fork_server: needs Maxwell to start a new interpreter")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    if item.get_closest_marker("no_fork_server") or not item.nodeid.startswith(FORKING_TESTS):
+        return (yield)
+    with FORK_SERVER.installed():
+        return (yield)
+
+
+def pytest_unconfigure() -> None:
+    FORK_SERVER.close()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

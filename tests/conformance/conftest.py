@@ -3,8 +3,6 @@ from functools import cache
 
 import pytest
 
-from conformance import deployment
-from conformance.cli_fork_server import CLIENT_COMMANDS, CliForkServer
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.modes import MODES, ClusterMode, CommandMode, FleetMode, NodeMode
 from conformance.vm_journal import JournalServer
@@ -46,25 +44,6 @@ def vm_journal(is_vm, request, tmp_path):
 def provider():
     with serving() as server:
         yield server
-
-
-@pytest.fixture(scope="package", autouse=True)
-def forked_clients():
-    """Makes `deployment.cli` fork its client commands from one process."""
-    spawn_process = deployment.spawn
-
-    def spawn(*arguments, environ=None, **options):
-        if arguments[0] not in CLIENT_COMMANDS:
-            return spawn_process(*arguments, environ=environ, **options)
-        environ = deployment.clean_environment(environ)
-        return server.spawn(list(map(str, arguments)), environ, **options)
-
-    with (
-        closing(CliForkServer(deployment.clean_environment(None))) as server,
-        pytest.MonkeyPatch.context() as patch,
-    ):
-        patch.setattr(deployment, "spawn", spawn)
-        yield
 
 
 @pytest.fixture(scope="package")

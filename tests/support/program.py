@@ -14,9 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
 
+from support.fork_server import CLI_CODE
 from support.guests import REPOSITORY
 
-CODE: Final = "import sys; from maxwell.cli import main; sys.exit(main())"
+CODE: Final = CLI_CODE
 HANG_S: Final = 240
 """Timeout for detecting hangs on a loaded host, below the 300 s per-test limit."""
 
@@ -98,11 +99,12 @@ def await_true(
     within_s: float = HANG_S,
 ) -> None:
     """Polls until `check()` is true; fails on timeout or if `while_runs` exits."""
-    end = time.monotonic() + within_s
+    start = time.monotonic()
     while not check():
-        assert time.monotonic() < end, f"still not: {what}"
+        assert time.monotonic() < start + within_s, f"still not: {what}"
         assert while_runs is None or while_runs.poll() is None, f"it ended before: {what}"
-        time.sleep(0.01)
+        # A check often costs a request or a process, so long waits check less often.
+        time.sleep(min(0.1, max(0.01, (time.monotonic() - start) / 20)))
 
 
 def children_of(pid: int, word: bytes = b"") -> list[int]:
