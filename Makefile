@@ -18,7 +18,7 @@ FULL_FLEET := examples/fleet.toml
 FLEET ?= $(FIRST_FLEET)
 RUN_ARGS ?=
 
-# Clones share Cargo's target directory. All other caches are inside the clone.
+# Clones share Cargo's target directory. Maxwell's own caches are inside the clone.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/maxwell/target
 export MAXWELL_CACHE_DIR ?= $(CURDIR)/.cache/maxwell
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
@@ -53,12 +53,13 @@ check-host:
 		printf 'error: no Rust tool chain: cargo is not on PATH\n\nhint: install Rust 1.95 or later from https://rustup.rs\n' >&2; exit 1; fi
 	@PYTHON="$(HOST_PYTHON)" .ci/system-packages cc venv
 
-# Install maturin first, so that Rust compiles while pip installs the other packages.
-BASE_STAMP := $(STAMPS)/base
+# Install maturin first, so that Rust compiles while uv installs the other packages.
+INSTALL := tools/install-packages
+BASE_STAMP := $(STAMPS)/installers
 $(BASE_STAMP): | check-host
 	@if [ ! -x $(PY) ] || ! $(PY) -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then \
 		rm -rf $(VENV); $(HOST_PYTHON) -m venv $(VENV); fi
-	@$(PY) -m pip install --quiet "$$(grep '^maturin==' requirements/run.txt)"
+	@$(PY) -m pip install --quiet $$(grep -E '^(maturin|uv)==' requirements/run.txt)
 	@mkdir -p $(@D) && touch $@
 
 # Stamp names include a hash of the pinned requirements, so changing a pin reinstalls them.
@@ -67,44 +68,38 @@ pins = $(shell cat $(1) 2>/dev/null | sha256sum | cut -c1-12)
 VENV_STAMP := $(STAMPS)/venv-$(call pins,requirements/run.txt)
 $(VENV_STAMP): | $(BASE_STAMP)
 	@rm -f $(STAMPS)/venv-*
-	@echo "Installing Python packages into $(VENV): about a minute, 0.5 GB"
-	@$(PY) -m pip install --quiet --requirement requirements/run.txt
+	@echo "Installing Python packages into $(VENV): 0.8 GB"
+	@$(INSTALL) $(VENV) --requirement requirements/run.txt
 	@touch $@
 
 DEV_STAMP := $(STAMPS)/dev-$(call pins,requirements/run.txt requirements/dev.txt)
 $(DEV_STAMP): $(VENV_STAMP)
 	@rm -f $(STAMPS)/dev-*
 	@echo "Installing test packages"
-	@$(PY) -m pip install --quiet --requirement requirements/run.txt --requirement requirements/dev.txt
+	@$(INSTALL) $(VENV) --requirement requirements/run.txt --requirement requirements/dev.txt
 	@touch $@
 
 LINT_STAMP := $(STAMPS)/lint-$(call pins,requirements/run.txt requirements/lint.txt)
 $(LINT_STAMP): $(DEV_STAMP)
 	@rm -f $(STAMPS)/lint-*
 	@echo "Installing linters and documentation tools"
-	@$(PY) -m pip install --quiet --requirement requirements/run.txt --requirement requirements/lint.txt
+	@$(INSTALL) $(VENV) --no-compile --requirement requirements/run.txt --requirement requirements/lint.txt
 	@touch $@
 
 GUEST_STAMP := $(STAMPS)/guest-packages-$(call pins,requirements/guests.txt)
 $(GUEST_STAMP): $(VENV_STAMP)
 	@rm -f $(STAMPS)/guest-packages-*
-	$(PY) -m pip install --quiet --no-deps --requirement requirements/guests.txt
+	$(INSTALL) $(VENV) --no-compile --no-deps --requirement requirements/guests.txt
 	@touch $@
 
 # Show Cargo's progress only on a terminal.
 QUIET := $(shell [ -t 2 ] || echo --quiet)
 MATURIN := VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --locked
-# Cargo decides freshness by modification time and would reuse another clone's artifacts from the
-# shared target directory. Touch the sources when a different clone built last.
-LAST_CLONE := $(CARGO_TARGET_DIR)/last-clone
-define invalidate_other_clone
-@if [ "$$(cat '$(LAST_CLONE)' 2>/dev/null)" != '$(CURDIR)' ]; then \
-	find crates -name '*.rs' -exec touch {} +; \
-	mkdir -p '$(dir $(LAST_CLONE))' && echo '$(CURDIR)' >'$(LAST_CLONE)'; fi
-endef
+# Every recipe that runs Cargo starts with this, or it could reuse another clone's artifacts.
+share_target_dir = @$(HOST_PYTHON) tools/share_target_dir.py '$(CARGO_TARGET_DIR)'
 CRATES_STAMP := build/stamps/crates
 $(CRATES_STAMP): $(RUST_SOURCES) | $(BASE_STAMP)
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	@echo "Compiling Rust: the first build takes about ten minutes on two cores"
 	@$(MATURIN) --skip-install $(QUIET)
 	@mkdir -p $(@D) && touch $@
@@ -117,12 +112,12 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 # Compiled after the native module, because both may have to invalidate the target directory.
 AGENT := python/maxwell/vm/bin/maxwell-vm-agent
 $(AGENT): $(CRATES_STAMP) tools/build_agent.py tools/rust_executable.py
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	@$(PY) tools/build_agent.py
 
 SUPERVISOR := python/maxwell/executor/bin/maxwell-supervisor
 $(SUPERVISOR): $(CRATES_STAMP) tools/build_supervisor.py tools/rust_executable.py
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	@$(PY) tools/build_supervisor.py
 
 .PHONY: venv native supervisor agent samples guests parts build fleet
@@ -150,9 +145,10 @@ $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting
 
 # Only these targets need a Rust toolchain for WebAssembly, which tools/wasm-cargo installs.
 VERIFIER_MODULE := build/verifier-module/maxwell_verifier.wasm
-VERIFIER_TARGET_DIR ?= $(CURDIR)/build/verifier-module/target
+VERIFIER_TARGET_DIR ?= $(CARGO_TARGET_DIR)/verifier
 WASM_CARGO := CARGO_TARGET_DIR='$(VERIFIER_TARGET_DIR)' tools/wasm-cargo
 $(VERIFIER_MODULE): $(shell find crates/proofs crates/verifier -name '*.rs' -o -name '*.toml' -o -name Cargo.lock 2>/dev/null)
+	$(share_target_dir)
 	@echo "Compiling the verifier to WebAssembly: about two minutes"
 	@$(WASM_CARGO) build --release --locked $(QUIET)
 	@install -D -m 644 '$(VERIFIER_TARGET_DIR)/wasm32-unknown-unknown/release/$(@F)' $@
@@ -162,22 +158,24 @@ verifier: $(VERIFIER_MODULE) $(VENV_STAMP) ## Builds build/verifier/index.html, 
 	@PYTHONPATH=python $(PY) tools/build_verifier_page.py $(VERIFIER_MODULE) build/verifier/index.html
 
 lint-verifier: ## Checks the formatting and lints of crates/verifier.
+	$(share_target_dir)
 	$(WASM_CARGO) fmt --check
 	$(WASM_CARGO) clippy --release --locked --quiet -- -D warnings
 
 # --- run -----------------------------------------------------------------------------------
 
-.PHONY: run demo
-# Only fleets that name `cache:` or `pypi:` inputs need the downloads of `make fleet`.
-run: $(if $(shell grep -lsE '(cache|pypi):' $(FLEET) </dev/null),fleet)
-run: build ## Runs an example fleet, a race and two agents: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
-	@PATH="$(CURDIR)/$(BIN):$$PATH" maxwell run $(FLEET) $(RUN_ARGS)
-ifeq ($(FLEET),$(FULL_FLEET))
-	@$(PY) tools/compare_metering.py
-endif
+.PHONY: run run-fleet demo
+run: run-fleet ## Runs an example fleet, a race and two agents: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
 ifneq ($(filter $(FLEET),$(FIRST_FLEET) $(FULL_FLEET)),)
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/agents/run.sh
+endif
+
+# Only fleets that name `cache:` or `pypi:` inputs need the downloads of `make fleet`.
+run-fleet: build $(if $(shell grep -lsE '(cache|pypi):' $(FLEET) </dev/null),fleet)
+	@PATH="$(CURDIR)/$(BIN):$$PATH" maxwell run $(FLEET) $(RUN_ARGS)
+ifeq ($(FLEET),$(FULL_FLEET))
+	@$(PY) tools/compare_metering.py
 endif
 
 demo: build ## Runs the shipped samples for six seconds.
@@ -210,7 +208,7 @@ lint-types: $(LINT_STAMP) $(NATIVE_STAMP)
 	$(BIN)/python -m mypy.stubtest maxwell._native --mypy-config-file pyproject.toml --ignore-disjoint-bases
 
 lint-rust: $(NATIVE_STAMP)
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	cargo fmt --all --check
 	MAKEFLAGS= cargo clippy $(CARGO_CHECKS) --all-targets -- -D warnings
 
@@ -243,13 +241,13 @@ test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer 
 	@PYTHONPATH=python:tests $(PY) -m support.published_models minilm
 
 test-rust: $(NATIVE_STAMP)
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	@# The output is printed in one piece, because pytest may be writing too.
 	@status=0; output="$$(MAKEFLAGS= cargo test $(CARGO_CHECKS) 2>&1)" || status=$$?; printf '\n%s\n' "$$output"; exit $$status
 
 # Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
 TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
-PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal
+PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal --cpu-time 20
 # Naming the files avoids collecting the whole suite for a few tests.
 ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' tests)
 
@@ -263,8 +261,8 @@ test-alone: $(DEV_STAMP) guests
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
 .PHONY: test-extended
-test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
-	@.ci/system-packages ip
+test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup verifier ## Runs the expensive end-to-end tests that CI adds to `make test`.
+	@.ci/system-packages ip chromium
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 SEEDS ?= 1-100
@@ -277,7 +275,7 @@ test-verifier-setup: verifier
 	@.ci/system-packages chromium
 
 test-verifier: $(DEV_STAMP) $(NATIVE_STAMP) test-verifier-setup ## Tests the verifier page in headless Chromium.
-	$(PY) -m pytest -m slow tests/verifier --ignore tests/verifier/test_published_model.py
+	$(PY) -m pytest -m 'slow or extended' tests/verifier --ignore tests/verifier/test_published_model.py
 
 .PHONY: test-install
 test-install: $(DEV_STAMP) build dist test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
@@ -287,19 +285,19 @@ test-install: $(DEV_STAMP) build dist test-vm-setup ## Installs the wheel and a 
 # Agent frameworks have their own environment: their requirements conflict with Maxwell's pins.
 FRAMEWORKS := build/frameworks
 FRAMEWORKS_STAMP := build/stamps/frameworks-$(call pins,requirements/frameworks.txt)
-$(FRAMEWORKS_STAMP): | check-host
+$(FRAMEWORKS_STAMP): | $(BASE_STAMP)
 	@rm -f build/stamps/frameworks-*
 	@echo "Installing agent frameworks into $(FRAMEWORKS)"
 	@$(HOST_PYTHON) -m venv --clear $(FRAMEWORKS)/venv
-	@$(FRAMEWORKS)/venv/bin/python -m pip install --quiet --requirement requirements/frameworks.txt
+	@$(INSTALL) $(FRAMEWORKS)/venv --requirement requirements/frameworks.txt
 	@mkdir -p $(@D) && touch $@
 
 HARNESSES_STAMP := build/stamps/harnesses-$(call pins,requirements/harnesses.txt)
-$(HARNESSES_STAMP): | check-host
+$(HARNESSES_STAMP): | $(BASE_STAMP)
 	@rm -f build/stamps/harnesses-*
 	@echo "Installing agent harnesses into $(FRAMEWORKS)"
 	@$(HOST_PYTHON) -m venv --clear $(FRAMEWORKS)/harnesses
-	@$(FRAMEWORKS)/harnesses/bin/python -m pip install --quiet --requirement requirements/harnesses.txt
+	@$(INSTALL) $(FRAMEWORKS)/harnesses --requirement requirements/harnesses.txt
 	@mkdir -p $(@D) && touch $@
 
 $(FRAMEWORKS)/model.gguf: tests/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
@@ -311,13 +309,30 @@ $(FRAMEWORKS)/llama/bin/llama-server:
 		printf 'error: llama-server is not on PATH\n\nhint: install llama.cpp, or micromamba to have it installed\n' >&2; exit 1; fi
 	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/llama' --channel conda-forge 'llama.cpp=9222=cpu*'
 
+# usage: $(call pytest_offline,INSTALLATION) ARGUMENT...
+pytest_offline = PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(1)' \
+	unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
+	$(PY) -m pytest -m slow
+
 PYTEST_ARGS ?=
 .PHONY: test-frameworks
 test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
 	@.ci/system-packages bwrap ip
-	PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(FRAMEWORKS)' \
-		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
-		$(PY) -m pytest -m slow tests/frameworks $(PYTEST_ARGS)
+	$(call pytest_offline,$(FRAMEWORKS)) tests/frameworks $(PYTEST_ARGS)
+
+ONE_FRAMEWORK := build/one-framework
+ONE_FRAMEWORK_STAMP := build/stamps/one-framework-$(call pins,requirements/frameworks.txt)
+$(ONE_FRAMEWORK_STAMP): | $(BASE_STAMP)
+	@rm -f build/stamps/one-framework-*
+	@$(HOST_PYTHON) -m venv --clear --without-pip $(ONE_FRAMEWORK)/venv
+	@sed 's/\[.*\]//' requirements/frameworks.txt >$(ONE_FRAMEWORK)/constraints.txt
+	@$(INSTALL) $(ONE_FRAMEWORK)/venv --constraint $(ONE_FRAMEWORK)/constraints.txt openai-agents
+	@mkdir -p $(@D) && touch $@
+
+.PHONY: test-one-framework
+test-one-framework: $(DEV_STAMP) build $(ONE_FRAMEWORK_STAMP) ## Runs only the OpenAI Agents SDK through the gateway, on loopback only.
+	@.ci/system-packages ip
+	$(call pytest_offline,$(ONE_FRAMEWORK)) tests/frameworks/test_readme_command.py -k openai_agents
 
 .PHONY: test-node-image
 test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the node image in QEMU and tests it: more than an hour. PYTEST_ARGS='-k boot' selects tests.
@@ -408,7 +423,7 @@ dist: wheel ## Builds the wheel and the source archive into dist/.
 	@PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=tools $(PY) -Bc 'import build_backend; build_backend.build_sdist("dist")'
 
 wheel: $(VENV_STAMP) samples agent ## Builds only the manylinux_2_28 wheel, for Python 3.11 and later.
-	$(invalidate_other_clone)
+	$(share_target_dir)
 	@rm -rf dist
 	@$(PY) tools/build_supervisor.py --static
 	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --release --locked --compatibility manylinux_2_28 --out dist \

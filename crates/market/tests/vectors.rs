@@ -12,7 +12,8 @@ mod script;
 
 #[test]
 fn vectors_are_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../vectors/auction.json");
+    // Relative to the package, because clones share the compiled test.
+    let path = "../../vectors/auction.json";
     let stored = std::fs::read_to_string(path).unwrap();
     assert!(
         stored == script::vectors(),
