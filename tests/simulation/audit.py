@@ -195,6 +195,9 @@ class Audit:
                 lambda: f"{job.name} ended with process {job.stored_result}, and then {result}",
             )
             job.stored_result = result
+            job.has_stored_success = '"outcome":"finished"' in row.ending and (
+                '"exit_code":0' in row.ending
+            )
         if not (row.superseded_on or self._world.nats.has_rolled_back):
             self._check_row(row)
         lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]
@@ -254,9 +257,11 @@ class Audit:
         if job.is_batch:
             batch = status.batch
             succeeded = sum(any(a.exit_code == 0 for a in m.attempts) for m in job.members.values())
+            is_counted = not (job.is_killed or job.home.is_destroyed)
+            accepted = sum(is_counted and m.has_stored_success for m in job.members.values())
             self._require(
                 batch.succeeded + batch.failed + batch.cancelled == batch.count
-                and batch.succeeded <= succeeded,
+                and accepted <= batch.succeeded <= succeeded,
                 "one result",
                 lambda: f"{succeeded} jobs of {job.name} succeeded, but it has {batch}",
             )

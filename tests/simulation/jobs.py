@@ -35,6 +35,7 @@ class Job:
         self.attempts, self.members = [], {}
         self.answer = self.result = self.stored_result = None
         self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
+        self.has_stored_success = False
         self.token = grant.token if grant else ""
 
     @property

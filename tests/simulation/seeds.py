@@ -108,14 +108,16 @@ async def _await_moment(world):
 
 
 async def _take_over(world, home, workload):
-    """Keeps a home away, while peers run its jobs, until one of them holds its accounts."""
+    """Has a peer, or a new API process, continue the billing of a home's remote jobs."""
     await attempted(home.client.drain())
     for _ in range(4):
         await workload.submit(workload.define_job(home))
+    await workload.start_long_job(home)
     await world.next_note(rf"on [^{home.name}] ends", timeout_s=5)
     await asyncio.sleep(world.rng.random())
     if not (home.is_destroyed or world.counts["rollback"]):
-        await _inject(world.rng.choice((faults.crash, faults.partition)), home, TAKEOVER_S)
+        kinds = (faults.crash, faults.partition, faults.api_crash)
+        await _inject(world.rng.choice(kinds), home, TAKEOVER_S)
 
 
 async def _inject(fault, node, duration_s):

@@ -100,3 +100,15 @@ async def test_batches_survive_the_loss_of_a_home_node(world, fault):
     await world.until(lambda: not running(world))
     await settled(b)
     assert [await total_given(b, account) for account in ("lab", "ops")] == [1_000 * J] * 2
+
+
+@simulated
+async def test_batch_continues_through_a_restart_of_its_home(world):
+    a, _ = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = await world.submit(a, "sweep", Script((Sleep(5),)), count=4, parallel=2, funds="1 J")
+    await world.until(lambda: len(running(world)) == 2)
+    a.crash()
+    await a.start()
+    await world.until(a.client.has_lease)
+    assert (await world.wait(batch)).batch.succeeded == 4

@@ -10,7 +10,7 @@ from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
 from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.errors import GrantError
 from maxwell.grants.token import Terms, narrow
-from simulation.machine.programs import Compute, Script, Sleep
+from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import (
     BUDGET,
@@ -28,6 +28,7 @@ from simulation.steps import (
     retire,
     settled,
     status_when,
+    stored_rows,
     submit_as,
     total_given,
     why,
@@ -263,3 +264,31 @@ async def test_adopted_result_does_not_hide_a_later_job_with_its_name(world):
     await retire(a, b)
     await await_holder(b)
     assert (await b.client.ask(requests.wait("reused"))).exit_code == 1
+
+
+@simulated
+async def test_daily_limit_counts_the_calls_of_both_home_and_adopter(world):
+    a, b = await funded_cluster(world, "ab")
+    await open_unaudited(a, "lab", "1 kJ", spend_max="1 USD/day")
+    grant = await world.make_grant(a, "100 J", account="lab", spend_max="0.5 USD")
+    script = Script((Sleep(2), Call(), Sleep(60)))
+    await world.submit(a, "home", script, kind="command", account="lab")
+    world.nats.partition("a")
+    await await_holder(b)
+    job = await world.submit(a, "adopter", Script((Call(),)), kind="command", grant=grant, via=b)
+    await world.wait(job, via=b)
+    world.nats.heal("a")
+    await await_holder(a, b)
+    (lab,) = (one for one in await a.client.ask(requests.accounts()) if one.name == "lab")
+    assert lab.spent_today_microusd == 2 * Call().price.cost_microusd
+
+
+@simulated
+async def test_replacement_does_not_rerun_a_job_whose_start_was_not_published(world):
+    (a,) = await funded_cluster(world, "a")
+    job = await world.submit(a, "job", IDLE)
+    await world.running(job)
+    assert stored_rows(world)["job"].state == "reserved"
+    a.destroy()
+    a = await replace_machine(world, a)
+    assert (await world.wait(job, via=a)).outcome == "lost"

@@ -78,6 +78,15 @@ class Workload:
                 return
             await asyncio.sleep(self._rng.uniform(0, 3))
 
+    async def start_long_job(self, home):
+        """Starts a job that outlasts a fault, and then needs the credits that were added to it."""
+        options = {"account": self._accounts[home], "funds": "2 J"} if self._accounts else {}
+        script = Script((Sleep(50), Compute(1)))
+        job = self._world.define(home, f"job{len(self._world.jobs) + 1}", script, **options)
+        await self.submit(job)
+        await asyncio.sleep(1)
+        await attempted(home.client.ask(requests.fund(job.name, "5 J")))
+
     async def act(self):
         """Sends one request that is not a submission."""
         rng, world = self._rng, self._world
