@@ -13,15 +13,14 @@ import msgspec
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import URGENT, Member, cluster, tree
+from cluster.nodes import URGENT, Member, cluster, placing_on
 from maxwell.api.models import Process
 from maxwell.client.requests import process_path
 from maxwell.client.sync import SyncProcess
+from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
-from support.program import await_true
-
-pytestmark = pytest.mark.slow
+from support.program import await_true, children_of
 
 Members = list[Member]
 
@@ -54,6 +53,57 @@ def submit_sleepers(members: Members, count: int, restart: str) -> list[str]:
     return submit(members, count, "sleeper", args=["1000"], restart=restart)
 
 
+def kill_api_process(member: Member) -> None:
+    (pid,) = children_of(member.process.pid, b"maxwell.cli.api_server_main")
+    os.kill(pid, signal.SIGKILL)
+    await_true("the API process is gone", lambda: pid not in children_of(member.process.pid))
+
+
+@pytest.mark.extended
+def test_two_jobs_through_api_crash_nats_outage_and_node_crash(tmp_path: Path) -> None:
+    """The short form of this module, for CI."""
+    with (
+        LocalServer(tmp_path / "nats") as server,
+        cluster(tmp_path, "a", "b", url=server.url) as (a, b),
+    ):
+
+        def attempts() -> dict[str, tuple[str | None, int]]:
+            return {p.name: (p.node, p.pid) for p in a.client.processes() if p.pid}
+
+        def leases() -> set[bool]:
+            return {member.client.ask(membership()).has_lease for member in (a, b)}
+
+        with placing_on(b, [a, b]):
+            for name, restart in (("movable", "lost"), ("once", "never")):
+                terms = {"name": name, "restart": restart, "funds": "10 kJ"}
+                a.client.submit("samples:sleeper.wasm", args=["1000000"], **terms)
+            await_true("both jobs run", lambda: len(attempts()) == 2)
+            before = attempts()
+            assert {node for node, _ in before.values()} == {"b"}
+
+            kill_api_process(b)
+            b.await_joined()
+            await_true("the jobs outlive the API process", lambda: attempts() == before)
+
+            server.signal(signal.SIGSTOP)
+            await_true("both leases expire", lambda: leases() == {False})
+            server.signal(signal.SIGCONT)
+            await_true("both leases are renewed", lambda: leases() == {True})
+            await_true("the jobs outlive the outage", lambda: attempts() == before)
+
+        b.kill()
+        await_true("one job moves", lambda: attempts().get("movable", (None,))[0] == "a")
+        once = a.client.process("once")
+        assert (once.info().node, once.info().state) == ("b", "unknown")
+        b.start()
+        b.await_joined()
+        assert once.wait().outcome == "lost"
+        a.client.process("movable").kill()
+        assert a.client.process("movable").wait().outcome == "killed"
+        check_accounting([a, b], tmp_path, {"a": {"movable", "once"}})
+
+
+@pytest.mark.slow
 def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     a, b, c = members
     restartable = submit_sleepers(members, 9, "lost")
@@ -88,6 +138,7 @@ def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
+@pytest.mark.slow
 def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
     a, b, _ = members
     name = b.client.submit(["sleep", "1000"], cwd=tmp_path).name
@@ -107,6 +158,7 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
         assert logs.read() == b""
 
 
+@pytest.mark.slow
 def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     a, b, _ = members
     restartable = submit_sleepers(members, 15, "lost")
@@ -121,6 +173,7 @@ def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     assert all(processes_by_name(a)[name].node != "b" for name in moved)
 
 
+@pytest.mark.slow
 def test_jobs_pause_during_nats_outage(tmp_path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
@@ -153,14 +206,12 @@ def test_jobs_pause_during_nats_outage(tmp_path) -> None:
         }
 
 
+@pytest.mark.slow
 def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
     before = processes_by_name(a)
-    (api_pid,) = [
-        pid for pid in tree(b.process.pid) if "maxwell.cli.api_server_main" in command(pid)
-    ]
-    os.kill(api_pid, signal.SIGKILL)
+    kill_api_process(b)
     b.await_joined()
 
     def have_resumed() -> bool:
@@ -179,10 +230,7 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
-def command(pid: int) -> str:
-    return Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
-
-
+@pytest.mark.slow
 def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path) -> None:
     """A mixed workload survives a node crash, and all signed records reconcile."""
     a, b, c = members

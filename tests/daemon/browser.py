@@ -96,6 +96,7 @@ async def open_page(program: str, folder: Path, url: str) -> AsyncIterator[Page]
     """Opens a URL in a window 1,400 pixels wide."""
     options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--no-first-run"]
     quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync"]
+    quiet.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost")
     mine = ["--remote-debugging-port=0", f"--user-data-dir={folder}", "--window-size=1400,900"]
     chromium = await asyncio.create_subprocess_exec(
         program, *options, *quiet, *mine, "about:blank", stderr=subprocess.DEVNULL
