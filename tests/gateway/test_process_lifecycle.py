@@ -108,6 +108,7 @@ def test_gateway_exits_when_parent_is_killed() -> None:
     )
 
 
+@pytest.mark.no_fork_server
 def test_close_does_not_wait_for_gateway_startup() -> None:
     gateway = SoleGateway(Purse(None, 1))
     gateway.start({"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})

@@ -57,6 +57,7 @@ _AREA_BYTES = 32 << 10
 _DESCRIPTORS_MAX = 32
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 
+_EXECUTABLE = os.fsencode(sys.executable)
 _libc = ctypes.CDLL(None)
 _fork_exec = subprocess._fork_exec
 
@@ -93,8 +94,8 @@ class ForkServer:
         kept = {k: v for k, v in self._environ.items() if k.startswith(_STARTUP_PREFIXES)}
         with other_end:
             self._pid = os.posix_spawn(
-                sys.executable,
-                [sys.executable, "-P", __file__, padding],
+                _EXECUTABLE,
+                [_EXECUTABLE, "-P", __file__, padding],
                 {**kept, b"PADDING": padding},
                 file_actions=[(os.POSIX_SPAWN_DUP2, other_end.fileno(), 0)],
                 setpgroup=0,
@@ -119,7 +120,7 @@ class ForkServer:
         argv = list(map(os.fsdecode, argv))
         if (
             _program(argv) is None
-            or executables[0] != os.fsencode(sys.executable)
+            or executables[0] != _EXECUTABLE
             or preexec_fn
             or not close_fds
             or identity != [None] * 3
