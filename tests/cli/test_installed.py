@@ -12,6 +12,7 @@ import json
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -62,12 +63,10 @@ ALL_EXTRAS = f"[{','.join(PROJECT['optional-dependencies'])}]"
 UV = Path(sys.executable).with_name("uv")
 UV_ENVIRON = {**os.environ, "UV_PYTHON_DOWNLOADS": "never"}
 ONLY_BINARY = ("--only-binary", ":all:")
-UNOPTIMISED = """
-[profile.release.package]
-maxwell-proofs = { opt-level = 0, debug = false }
-maxwell-python = { opt-level = 0, debug = false }
+COPY_TIMES = f"""#!/bin/sh
+find crates -name '*.rs' -exec touch --reference={shlex.quote(str(REPOSITORY))}/{{}} {{}} ';'
 """
-"""Optimising the prover would take most of the git install's time."""
+"""A git hook that lets Cargo reuse the crates that `make` has compiled from the same sources."""
 
 
 @pytest.fixture(scope="module")
@@ -128,11 +127,11 @@ def install_from_git(prefix: Path, request: pytest.FixtureRequest) -> None:
     install = [prefix / "bin/pip", "install", "--quiet", "--no-compile"]
     tested_versions = ["--constraint", REPOSITORY / "requirements/run.txt"]
     requirement = f"git+file://{request.getfixturevalue('repository')}"
-    # Cargo reads the configuration in the parents of pip's build directory.
-    build = prefix.with_name("build")
-    (build / ".cargo").mkdir(parents=True)
-    (build / ".cargo/config.toml").write_text(UNOPTIMISED)
-    environ = {**os.environ, "TMPDIR": str(build)}
+    hook = prefix.with_name("template") / "hooks/post-checkout"
+    hook.parent.mkdir(parents=True)
+    hook.write_text(COPY_TIMES)
+    hook.chmod(0o755)
+    environ = {**os.environ, "GIT_TEMPLATE_DIR": str(hook.parents[1])}
     subprocess.run([*install, *tested_versions, requirement], env=environ, check=True)
 
 
