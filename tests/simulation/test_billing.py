@@ -269,3 +269,17 @@ async def test_drained_job_reports_missing_funds_and_moves_once_funded(world):
     await world.revoke(a, withheld)
     await status_when(job, lambda status: status.node == "b")
     assert note not in await why(job)
+
+
+@simulated
+async def test_top_up_that_its_attempt_never_saw_does_not_repeat_the_bill(world):
+    a, b = await remote_pair(world)
+    terms = {"account": "lab", "funds": "2 J", "top_up": True}
+    job = await world.submit(a, "job", Script((Compute(1), Sleep(2))), **terms)
+    await asyncio.sleep(2)
+    world.nats.delay("b", inbound_s=8)  # Node a pays the bill, but b sees no reply.
+    await attempted(a.client.ask(requests.fund("job", "5 J")))
+    world.nats.delay("b")
+    await world.wait(job, via=b)
+    await settled(a)
+    assert await balance(a, "lab") == 100 * J - cost(job)

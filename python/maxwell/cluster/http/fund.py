@@ -153,7 +153,7 @@ def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
     """Returns the job's row with `top_up` added to the remote attempt identified by `fence`."""
     attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
-        if attempt.fence == fence and top_up not in attempt.gifts
+        if attempt.fence == fence and not attempt.used and top_up not in attempt.gifts
         else attempt
         for attempt in row.lives
     )

@@ -118,9 +118,13 @@ def without_attempt(attempt: RemoteAttempt) -> Amendment:
 
 
 def _with_usage(attempt: RemoteAttempt) -> Amendment:
+    """Returns the change that stores a bill. It may have been paid, so it must split as before."""
+
     def change(row: JobRow) -> JobRow:
         lives = (
-            replace(one, used=one.used or attempt.used) if one.fence == attempt.fence else one
+            replace(one, used=attempt.used, gifts=attempt.gifts)
+            if one.fence == attempt.fence and not one.used
+            else one
             for one in row.lives
         )
         return replace(row, lives=tuple(lives))
