@@ -6,7 +6,8 @@ import pytest
 
 from simulation.machine.programs import Compute, Script
 from simulation.scenario import simulated
-from simulation.world import attempted
+from simulation.steps import SHORT, drain, funded_cluster, on_row
+from simulation.world import ViolationError, attempted
 
 
 @simulated
@@ -39,3 +40,26 @@ async def test_job_that_is_killed_while_it_compiles_never_runs(world, is_disk_fu
     await asyncio.sleep(5)
     assert (await world.wait(job)).outcome == "killed"
     assert not any(attempt.cpu_ns for attempt in job.attempts)
+
+
+PINNED_COPY = pytest.mark.xfail(
+    strict=True, raises=ViolationError, reason="a node without NATS runs the job as a pinned one"
+)
+
+
+@pytest.mark.parametrize("is_nats_up", [True, pytest.param(False, marks=PINNED_COPY)])
+@simulated
+async def test_submission_that_is_repeated_before_its_node_rejoins_runs_once(world, is_nats_up):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a, b)
+    job = world.define(a, "job", SHORT)
+    on_row(world, lambda row: row.name == "job", a.crash)
+    assert not await attempted(world.send(job))
+    if not is_nats_up:
+        world.nats.stop()
+    await a.start()
+    await attempted(world.send(job))
+    world.nats.clear_faults()
+    await drain(b, on=False)
+    await asyncio.sleep(60)
+    assert len(job.attempts) == 1

@@ -77,6 +77,8 @@ class Workload:
             if job.answer == "rejected" or self._rng.random() < 0.5:
                 return
             await asyncio.sleep(self._rng.uniform(0, 3))
+            if via.is_member and not await attempted(via.client.has_lease()):
+                return  # The job might run twice; see `test_submission.py`.
 
     async def start_long_job(self, home):
         """Starts a job that outlasts a fault, and then needs the credits that were added to it."""

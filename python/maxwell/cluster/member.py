@@ -269,6 +269,9 @@ class Member:
     async def find_job(self, name: str) -> JobRow | None:
         return await self._rows.find_job(name)
 
+    async def await_first_sync(self) -> None:
+        await self._rows.await_first_sync()
+
     async def scan_jobs(self) -> bool:
         return await self._rows.scan_jobs()
 

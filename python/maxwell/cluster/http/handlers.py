@@ -30,6 +30,7 @@ from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import PLACEMENT_TIMEOUT_S, SubmissionRouter
 from maxwell.cluster.jobs.name_reservations import NAMES_PATH
+from maxwell.cluster.jobs.spec import is_portable
 from maxwell.cluster.node_api_models import NODES
 from maxwell.config.batches import split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
@@ -205,6 +206,8 @@ class ClusterHandlers(LocalHandlers):
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
+        if is_portable(submission):  # It may repeat a request that the cluster has stored.
+            await self._member.await_first_sync()
         await self._member.wait_until(lambda: not self._member.is_awaiting_lease)
         if not self._member.is_connected:
             return await super().take(submission)

@@ -189,13 +189,17 @@ class RowSync:
                 )
         return self._member.jobs.get(name)
 
-    async def find_job(self, name: str) -> JobRow | None:
-        """Like `load_job`, but returns the cached row while the cluster is unreachable."""
-        # Just after a restart, the engine's last attempt would pass for the job's status.
+    async def await_first_sync(self) -> None:
+        """Gives an API process that has just started some time to reach the cluster."""
         await self.wait_until(
             lambda: self.store is not None and self.store.is_synced,
             timeout_s=(self._sync_due_ms - self._member.now_ms()) / 1_000,
         )
+
+    async def find_job(self, name: str) -> JobRow | None:
+        """Like `load_job`, but returns the cached row while the cluster is unreachable."""
+        # Just after a restart, the engine's last attempt would pass for the job's status.
+        await self.await_first_sync()
         if self._member.is_connected:
             with suppress(NodeError):
                 await self.load_job(name)
