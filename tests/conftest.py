@@ -70,7 +70,8 @@ LONG_WAITS = (
 
 FORK_SERVER = ForkServer()
 FORKING_TESTS = tuple(
-    f"tests/{name}/" for name in ("client", "conformance", "daemon", "gateway", "race", "runner")
+    f"tests/{name}/"
+    for name in ("client", "cluster", "conformance", "daemon", "gateway", "race", "runner")
 )
 """Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""
 
