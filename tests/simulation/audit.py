@@ -1,12 +1,13 @@
 """The invariants. They compare Maxwell's state and answers with what really happened."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 
 from maxwell.audit.run import audit_folder
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.daemon.main_loop import OPENING_S
 from maxwell.errors import InternalError
+from maxwell.grants.token import PREFIX
 from maxwell.records.model_bill import total
 from simulation import charges
 from simulation.charges import Bounds
@@ -24,6 +25,7 @@ class Audit:
         self._totals, self._daily_limits = {}, {}
         self._daily_invoices = Counter()
         self._fences, self._shares, self._stored_costs = {}, set(), Counter()
+        self._offers, self._reservations = defaultdict(dict), {}
         self._consumed_max, self._spent_max = Counter(), Counter()
         """The latest upper bounds. They only grow, so most steps need not compute them."""
 
@@ -53,6 +55,7 @@ class Audit:
         except InternalError as error:
             self._world.fail("credits conserved", f"node {node.name}: {error}")
         self._check_minting(node)
+        self._check_offers(node)
         collected = totals.burned + node.ledger.commons_inflow()
         if collected > self._consumed_max[node]:
             most = self._consumed_max[node] = self._consumed(node).most
@@ -73,6 +76,18 @@ class Audit:
             and issued <= cap_mw * 1_000 * (OPENING_S + self._world.loop.time()),
             "credits conserved",
             lambda: f"node {node.name} has issued a budget of {budget:,} and {issued:,} of income",
+        )
+
+    def _check_offers(self, node):
+        """Checks that a node has not refunded a share with which a peer can still start a job."""
+        before, now = self._reservations.get(node, set()), {*node.ledger.grants.payers}
+        self._reservations[node] = now
+        offered = {name: job for job, names in self._offers[node.name].items() for name in names}
+        jobs = sorted(offered[name] for name in (before - now) & offered.keys())
+        self._require(
+            not jobs or self._world.nats.has_rolled_back,
+            "billed at all",
+            lambda: f"node {node.name} has refunded the share that {jobs[0]} offers to peers",
         )
 
     def _check_spending(self, home, name, spent):
@@ -109,6 +124,8 @@ class Audit:
         self._require(
             not (earlier and job.restart == "never"), "runs once", lambda: f"{attempt} started"
         )
+        if attempt.is_superseded:
+            return
         # A job that is killed while it is reserved stops when its node learns of that.
         is_stopping = submitted.is_killed and job.stored_result == (attempt.node.name, 0)
         self._require(
@@ -135,7 +152,7 @@ class Audit:
         """Checks an attempt that is about to get CPU time."""
         job = attempt.job
         self._require(
-            attempt is job.attempts[-1],
+            attempt is job.attempts[-1] and not attempt.is_superseded,
             "one attempt at a time",
             lambda: f"{attempt} runs although {job.attempts[-1]} has started",
         )
@@ -181,12 +198,14 @@ class Audit:
             if limit is not None and invoice > limit:
                 self._world.fail(kind, f"{name} was invoiced {invoice:,} microUSD of {limit:,}")
 
-    def on_store(self, subject, data):
+    def on_store(self, subject, data, sender):
         """Checks a job's new row, and returns its summary for the trace."""
         if not (data and subject.startswith(f"{SUBJECTS}job.")):
             return ""
         row = row_versions.decode_job(data)
         job = next((job for job in self._world.all_jobs() if job.name == row.name), None)
+        if job is not None:
+            job.stored_fence = row.fence
         if job is not None and row.state == "ended" and not row.superseded_on:
             result = row.node, row.pid
             self._require(
@@ -199,12 +218,14 @@ class Audit:
                 '"exit_code":0' in row.ending
             )
         if not (row.superseded_on or self._world.nats.has_rolled_back):
-            self._check_row(row)
+            self._check_row(row, sender)
         lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]
         return f": {row.state} on {row.node} fence {row.fence} pid {row.pid} {row.grants} {lives}"
 
-    def _check_row(self, row):
+    def _check_row(self, row, sender):
         self._stored_costs[row.name] = total(row.usage.models).cost_microusd
+        offered = row.grants if row.state == "waiting" else ()
+        self._offers[row.home][row.name] = [PREFIX + share.partition(".")[0] for share in offered]
         if row.pid and row.state in ("running", "ended"):
             fence = self._fences.setdefault((row.id, row.node, row.pid), row.fence)
             self._require(
@@ -214,17 +235,28 @@ class Audit:
             )
         for share in () if row.fence else sorted({*row.grants} - self._shares):
             self._shares.add(share)
+            reservation, home = share.partition(".")[0], self._world.nodes[row.home]
             self._require(
-                share.partition(".")[0].encode() in self._world.replicas(),
+                not home.is_up
+                or any(reservation in name for name in home.ledger.grants.payers)
+                or home.name != sender,
+                "billed at all",
+                lambda: f"{row.name} offers peers a share that was refunded: {row.grants}",
+            )
+            self._require(
+                reservation.encode() in self._world.replicas(),
                 "acknowledged change is replicated",
                 lambda: f"no takeover would find a share of {row.name}: {row.grants}",
             )
 
-    def on_status(self, job, status):
+    def on_status(self, job, status, *, has_waited=False):
         """Checks a status that a client has received."""
         if status.outcome is None or job.is_batch:
             return
-        is_final = job.restart == "never" or (status.outcome, status.exit_code) == ("finished", 0)
+        # A node also shows an exit that the cluster has not accepted, and may never accept.
+        is_accepted = has_waited or job.stored_result or not job.stored_fence
+        is_success = (status.outcome, status.exit_code) == ("finished", 0)
+        is_final = job.restart == "never" or (is_success and is_accepted)
         if status.outcome == "finished":
             node = status.node or job.home.name
             self._require(
@@ -257,7 +289,11 @@ class Audit:
         if job.is_batch:
             batch = status.batch
             succeeded = sum(any(a.exit_code == 0 for a in m.attempts) for m in job.members.values())
-            is_counted = not (job.is_killed or job.home.is_destroyed)
+            # A job that may not restart counts as lost once its node seems to be down.
+            is_calm = not any(node.has_had_faults for node in self._world.nodes.values())
+            is_counted = not (job.is_killed or job.home.is_destroyed) and (
+                is_calm or job.restart != "never"
+            )
             accepted = sum(is_counted and m.has_stored_success for m in job.members.values())
             self._require(
                 batch.succeeded + batch.failed + batch.cancelled == batch.count

@@ -84,6 +84,14 @@ async def late_messages(node, duration_s):
     node.nats.delay(node.name)
 
 
+async def stuck_messages(node, duration_s):
+    """Holds back a node's next writes, or the replies to them, for the whole duration."""
+    node.nats.delay(node.name, **{node.world.rng.choice(("outbound_s", "inbound_s")): duration_s})
+    await asyncio.sleep(1)
+    node.nats.delay(node.name)
+    await asyncio.sleep(duration_s)
+
+
 async def no_quorum(node, duration_s):
     node.nats.stall_jetstream(True)
     await asyncio.sleep(duration_s)
@@ -120,6 +128,6 @@ async def rollback(node, duration_s):
 HARMLESS = (cell_crash, clock_step)
 """These hide nothing from the cluster."""
 OF_MACHINES = (crash, engine_crash, power_cut, api_crash, restart, pause, full_disk, *HARMLESS)
-OF_LINKS = (partition, lost_replies, late_messages)
+OF_LINKS = (partition, lost_replies, late_messages, stuck_messages)
 OF_NATS = (no_quorum, stale_reads, nats_restart, nats_full)
 """These affect every node."""

@@ -35,7 +35,7 @@ class Job:
         self.attempts, self.members = [], {}
         self.answer = self.result = self.stored_result = None
         self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
-        self.has_stored_success = False
+        self.has_stored_success, self.stored_fence = False, 0
         self.token = grant.token if grant else ""
 
     @property

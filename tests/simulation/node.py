@@ -11,6 +11,7 @@ from maxwell.config import parse_node
 from maxwell.config.table_reader import Source
 from maxwell.daemon.main_loop import Daemon
 from maxwell.errors import MaxwellError
+from maxwell.records.attempts import FENCE_VARIABLE
 from simulation.client import Client
 from simulation.machine.clock import SimulatedClock
 from simulation.machine.disk import Crash, Disk
@@ -43,7 +44,7 @@ class Node:
         self.state = world.root / name / "state"
         self.shared_directory = world.root / name / "shm"
         self.shared_directory.mkdir(parents=True)
-        self.config = parse_node({"cells": 2, **settings}, source=Source("simulation"))
+        self.config = parse_node({"cells": 2, **settings}, source=Source("simulation"), cpus=4)
         self.first_budget_uj = self.config.budget_uj or 0
         self.clock = SimulatedClock(self.loop, name, world.unix_s)
         self.disk = Disk(lambda: self._on_commit(is_durable=False), self._on_durable)
@@ -276,7 +277,10 @@ class Node:
     def begin(self, key, environ):
         """Starts the program that `key` and a batch's index identify."""
         attempt = Attempt(self.world.job_of(key, environ), self)
-        attempt.job.attempts.append(attempt)
+        job = attempt.job
+        # A node that was paused may start an attempt that has been replaced. It must not run.
+        attempt.is_superseded = 0 < int(environ.get(FENCE_VARIABLE, 0)) < job.stored_fence
+        job.attempts.insert(0 if attempt.is_superseded else len(job.attempts), attempt)
         self._unrecorded.append(attempt)
         self.world.note(f"{attempt} starts")
         self.world.audit.on_start(attempt)

@@ -92,8 +92,8 @@ async def _disturb(world, nodes, workload):
             for _ in range(rng.randint(0, 3)):
                 await asyncio.sleep(rng.expovariate(1))
                 tasks.create_task(workload.act())
-        if len(nodes) > 1 and rng.random() < 0.15:
-            await _take_over(world, rng.choice(homes), workload)
+        if len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.25:
+            await rng.choice((_take_over, _take_over, _time_out))(world, homes[0], workload)
 
 
 async def _await_moment(world):
@@ -115,9 +115,19 @@ async def _take_over(world, home, workload):
     await workload.start_long_job(home)
     await world.next_note(rf"on [^{home.name}] ends", timeout_s=5)
     await asyncio.sleep(world.rng.random())
-    if not (home.is_destroyed or world.counts["rollback"]):
+    if not home.is_destroyed:
         kinds = (faults.crash, faults.partition, faults.api_crash)
         await _inject(world.rng.choice(kinds), home, TAKEOVER_S)
+
+
+async def _time_out(world, home, workload):
+    """Holds back a home's writes from the moment that it has reserved the funds of a new job."""
+    await attempted(home.client.drain())
+    await asyncio.sleep(1)
+    submission = asyncio.create_task(workload.start_long_job(home))
+    await world.next_note(rf"{home.name} stores \S+\.ledger\.", timeout_s=3)
+    await _inject(world.rng.choice((faults.stuck_messages, faults.no_quorum)), home, TAKEOVER_S)
+    await submission
 
 
 async def _inject(fault, node, duration_s):

@@ -154,9 +154,8 @@ class World:
             self.fail("exception", text)
 
     def _on_store(self, _stream, subject, sequence, data, _headers, sender):
-        self.note(
-            f"nats: {sender} stores {subject} at {sequence}{self.audit.on_store(subject, data)}"
-        )
+        summary = self.audit.on_store(subject, data, sender)
+        self.note(f"nats: {sender} stores {subject} at {sequence}{summary}")
         for listener in list(self.store_listeners):
             listener(subject, data)
 
@@ -248,7 +247,7 @@ class World:
         """Returns a job's final status, as `maxwell wait` does."""
         request = requests.wait(job.name)
         status = await (via or job.home).client.ask(request, grant=job.token, timeout_s=3_600)
-        self.audit.on_status(job, status)
+        self.audit.on_status(job, status, has_waited=True)
         return status
 
     async def kill(self, job, via=None):

@@ -65,7 +65,7 @@ class Attempt:
         self.calls = []
         self.reserved = Amount(0, 0)
         self.exit_code = None
-        self.is_running = True
+        self.is_running, self.is_superseded = True, False
         self.is_reported = self.is_recorded = self.has_crashed = self.has_lost_meter = False
         self._steps = list(job.script.steps)
         self._progress_s = 0.0
