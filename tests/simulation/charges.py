@@ -1,4 +1,4 @@
-"""What Maxwell may charge for the attempts that really ran, as `SPECIFICATION.md` has it."""
+"""The charges that `SPECIFICATION.md` allows for the attempts that really ran."""
 
 from typing import NamedTuple
 

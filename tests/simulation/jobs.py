@@ -54,7 +54,7 @@ class Job:
 
     @property
     def invoice_microusd(self):
-        """What the provider has charged for the job's calls."""
+        """The provider's charges for the job's calls."""
         return sum(call.price.cost_microusd for attempt in self.attempts for call in attempt.calls)
 
     def member(self, index):

@@ -272,7 +272,7 @@ class Node:
         self.disk.is_full, self._commit_fault = False, None
         self.resume()
 
-    # What the machine sees of its jobs.
+    # Job events.
 
     def begin(self, key, environ):
         """Starts the program that `key` and a batch's index identify."""

@@ -202,7 +202,7 @@ async def test_share_left_by_a_restart_is_refunded_once_no_write_can_refer_to_it
     await asyncio.sleep(0.5)
     if is_row_late:
         (client,) = (client for client in world.nats.clients if client.name == "a")
-        client.shut_down(is_clean=True)  # What it has sent is not lost.
+        client.shut_down(is_clean=True)  # Sent messages still arrive.
         a.crash_api()
         world.nats.delay("a")
     assert await submission is None

@@ -1,4 +1,4 @@
-"""What production relies on in NATS. Each scenario runs on the simulated and on a real server."""
+"""The NATS contract. Each scenario runs on the simulated and on a real server."""
 
 import asyncio
 import functools

@@ -33,7 +33,7 @@ class Write(NamedTuple):
 
 
 class Script(NamedTuple):
-    """What a program does each time that it runs."""
+    """The steps that a program takes each time that it runs."""
 
     steps: tuple = ()
     exit_codes: tuple = (0,)
