@@ -1,9 +1,9 @@
 """Makes Cargo's shared target directory safe to use from this clone.
 
 Cargo decides freshness by modification time, which means nothing across clones. The target
-directory therefore records the hash and time of each source that it was last built from. In
-another clone, identical files get the recorded time, so they are not compiled again, and all
-others get the current time.
+directory therefore records the hash and time of each source that it was last built from. Identical
+files get the recorded time, so they are not compiled again. In another clone, all other files get
+the current time.
 """
 
 from __future__ import annotations
@@ -25,12 +25,11 @@ def share(clone: Path, target: Path) -> None:
     sources: dict[str, tuple[str, int]] = {}
     for path in clone.glob("crates/**/*.rs"):
         name, digest = str(path.relative_to(clone)), hashlib.sha256(path.read_bytes()).hexdigest()
-        if last_clone != str(clone):
-            known_digest, time_ns = known.get(name, (None, 0))
-            if digest == known_digest:
-                os.utime(path, ns=(time_ns, time_ns))
-            else:
-                path.touch()
+        known_digest, time_ns = known.get(name, (None, 0))
+        if digest == known_digest:
+            os.utime(path, ns=(time_ns, time_ns))
+        elif last_clone != str(clone):
+            path.touch()
         sources[name] = (digest, path.stat().st_mtime_ns)
     target.mkdir(parents=True, exist_ok=True)
     for path, text in ((record, json.dumps({str(clone): sources})), (marker, str(clone))):

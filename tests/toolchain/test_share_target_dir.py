@@ -37,8 +37,9 @@ def test_only_different_files_are_stale(tmp_path, target, time_ns):
     assert stale(tmp_path / "first", target) == {"changed"}
 
 
-def test_same_clone_keeps_its_times(tmp_path, target):
-    assert stale(make_clone(tmp_path / "first", BUILT_NS + 1, same="a"), target) == {"same"}
+def test_new_clone_at_the_same_path_is_compared_too(tmp_path, target):
+    clone = make_clone(tmp_path / "first", BUILT_NS + 1, same="a", changed="c")
+    assert stale(clone, target) == {"changed"}
 
 
 def test_build_by_an_earlier_release_makes_everything_stale(tmp_path, target):
