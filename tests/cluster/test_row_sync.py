@@ -27,7 +27,12 @@ def test_job_that_left_the_cache_does_not_look_deleted(tmp_path, monkeypatch):
     jobs = reconciler.jobs
     member = SimpleNamespace(
         clock=SYSTEM_CLOCK,
-        name="a", reconciler=reconciler, jobs=jobs, now_ms=int, is_connected=True, job_listeners=[]
+        name="a",
+        reconciler=reconciler,
+        jobs=jobs,
+        now_ms=int,
+        is_connected=True,
+        job_listeners=[],
     )
 
     async def looks_deleted(url):
