@@ -8,6 +8,7 @@ from maxwell.client import requests
 from maxwell.cluster.node_api_models import membership
 from simulation.scenario import simulated
 from simulation.steps import IDLE, SHORT, await_holder, drain, funded_cluster, refused
+from simulation.world import attempted
 
 
 async def gauges(node):
@@ -72,3 +73,16 @@ async def test_full_store_rejects_submissions_and_kills_and_is_logged_once(world
         await world.kill(queued)
     await asyncio.sleep(10)
     assert sum("jobs will wait until space is available" in line for line in world.trace) == 1
+
+
+@simulated
+async def test_read_succeeds_in_the_step_that_finds_the_disk_full(world):
+    (a,) = await world.cluster("a", is_member=False)
+    a.pause("engine")
+    write = asyncio.create_task(attempted(world.make_grant(a, "1 J")))
+    read = asyncio.create_task(a.client.ask(requests.accounts()))
+    await asyncio.sleep(0.1)
+    a.disk.is_full = True
+    a.resume()
+    assert await write is None
+    assert "default" in [account.name for account in await read]

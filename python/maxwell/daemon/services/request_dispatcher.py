@@ -218,8 +218,8 @@ class RequestDispatcher:
             kill=self._kill_without_restart,
             publish=channel.put,
         )
-        self._awaiting_commit: list[int] = []
-        """IDs of requests whose responses are waiting for a commit."""
+        self._awaiting_commit: dict[int, messages.Result | None] = {}
+        """By ID, the requests that wait for a commit, and the responses of those that only read."""
         self._awaiting_admission: list[messages.RpcRequest] = []
         self._is_shutting_down = False
         self._vms = VmSuspender(engine, persistent, state)
@@ -289,6 +289,8 @@ class RequestDispatcher:
             response = self._dispatch(request)
             if response is not None:
                 self._respond(request.number, response)
+                if isinstance(request.operation, _READ_ONLY_REQUESTS):
+                    self._awaiting_commit[request.number] = response
 
     def _pay_idle_income(self) -> None:
         """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
@@ -306,10 +308,13 @@ class RequestDispatcher:
         if self.storage_error is not None and isinstance(response, messages.SubmitResult):
             # Compilation finished while writes were blocked.
             response = _uncommitted_error(self.storage_error)
+        self._send(number, response)
+        self._awaiting_commit[number] = None
+
+    def _send(self, number: int, response: messages.Result) -> None:
         force = self.storage_error is not None
         if not self._channel.put(messages.RpcResponse(number, response), force=force):
             self._channel.put(messages.RpcResponse(number, messages.TOO_LARGE), force=force)
-        self._awaiting_commit.append(number)
 
     def _respond_with_status(
         self, number: int, entry: ProcessEntry, error: MaxwellError | None
@@ -322,11 +327,11 @@ class RequestDispatcher:
             self._respond(number, messages.ProcessList([process_status(entry)]))
 
     def on_commit_failed(self, error: MaxwellError) -> None:
-        """Blocks writes after a storage error, and fails requests that await a commit."""
+        """Blocks writes after a storage error, and fails the writes that await a commit."""
         self.storage_error = error
         self._engine.start_gate.is_blocked = True
-        for number in self._awaiting_commit:
-            self._channel.put(messages.RpcResponse(number, _uncommitted_error(error)), force=True)
+        for number, read in self._awaiting_commit.items():
+            self._send(number, _uncommitted_error(error) if read is None else read)
         self._awaiting_commit.clear()
 
     def on_committed(self) -> None:
