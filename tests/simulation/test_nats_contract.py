@@ -18,7 +18,7 @@ from maxwell.cluster.transport import jetstream, relay, work_queue
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
-from maxwell.errors import NodeError
+from maxwell.errors import MaxwellError, NodeError
 from simulation.nats.backends import Real, Simulated, settle, until
 from support.program import HANG_S
 
@@ -618,13 +618,13 @@ async def test_relay_carries_requests_long_responses_and_notifications(nats):
 @scenario
 async def test_relay_reports_an_absent_peer_and_an_oversized_request(nats):
     peer = await serve(nats, repeat)
-    for node, body, cause in (
-        ("c", b"x", errors.NoRespondersError),
-        ("b", bytes(PAYLOAD_BYTES_MAX), errors.MaxPayloadError),
+    for node, body, code, cause in (
+        ("c", b"x", "MX2031", errors.NoRespondersError),
+        ("b", bytes(PAYLOAD_BYTES_MAX), "MX1006", errors.MaxPayloadError),
     ):
-        with pytest.raises(NodeError) as caught:
+        with pytest.raises(MaxwellError) as caught:
             await peer.request(node, "POST", "/", body)
-        assert (caught.value.code, type(caught.value.__cause__)) == ("MX2031", cause)
+        assert (caught.value.code, type(caught.value.__cause__)) == (code, cause)
 
 
 @scenario

@@ -25,7 +25,8 @@ def test_resumed_vm_keeps_its_patterns_and_its_repository(tmp_path, moves, recov
     first.feed(change_set(directory(".git"), file(".git/HEAD", "old")))
     (work / ".maxwellignore").unlink()
     work = shutil.copytree(work, tmp_path / "moved") if moves else work
-    second = FileTransfer(plan_shares(work, (), {}), 1_000, first.state(), is_recovery=recovers)
+    shares = plan_shares(work, (), {})
+    second = FileTransfer(shares, 1_000, first.state(), is_recovery=recovers, is_consistent=True)
     second.feed(change_set(file(".git/HEAD", "newer"), directory("data"), file("data/x", "job")))
     assert read_tree(work) == {".git": None, ".git/HEAD": "newer", "data": None, "data/x": "host"}
 
