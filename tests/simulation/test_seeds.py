@@ -20,7 +20,9 @@ def simulate(seeds, **variables):
     return subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.parametrize("first", range(1, 101, SEEDS_PER_TEST))
+@pytest.mark.parametrize(
+    "first", [1, 21, *(pytest.param(n, marks=pytest.mark.extended) for n in (41, 61, 81))]
+)
 def test_fixed_seeds_keep_the_invariants(first):
     run = simulate(f"{first}-{first + SEEDS_PER_TEST - 1}")
     assert run.returncode == 0, run.stdout + run.stderr
