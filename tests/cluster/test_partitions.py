@@ -126,7 +126,10 @@ def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: P
         hosts.hosts.disconnect(server.name, "engine")
         assert_leases_are_renewed(hosts.members)
         assert placements(a) == before
+        # Its old routes would stay in TCP backoff, and the next failure would break the quorum.
+        server.kill()
         hosts.hosts.reconnect(server.name, "engine")
+        server.start()
     hosts.await_replicated()
     assert all(len(job.attempts) == 1 for job in jobs.values())
     stop_and_verify(hosts.members, jobs, tmp_path)
