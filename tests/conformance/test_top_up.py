@@ -18,21 +18,21 @@ while True: pass
 @pytest.mark.parametrize("joules", [5, 1])
 @also_in_vm()
 def test_command_gets_sigterm_when_its_account_runs_out(mode, mode_name, joules):
-    funds = mode.joules(joules)
+    # A tenth of the account is left at SIGTERM, and must last for several accounting epochs.
+    factor = 5 if mode.scale == 1 else 1
+    funds, total = mode.joules(joules * factor), mode.joules(5 * factor)
     account = f"finite-{joules}-{mode.scale}"
     files = {"workload.py": SAVE_ON_SIGTERM}
     job = Job(funds=funds, top_up=True, account=account, files=files, services=())
     if mode_name == "fleet":
-        result = mode.run(
-            job, toml_table("[[account]]", {"name": account, "funds": mode.joules(5)})
-        )
+        result = mode.run(job, toml_table("[[account]]", {"name": account, "funds": total}))
     else:
-        mode.home.request("account", "new", account, "--funds", mode.joules(5))
+        mode.home.request("account", "new", account, "--funds", total)
         result = mode.run(job)
     assert result.record["outcome"] == "bankrupt"
     assert (result.run.directory / "saved").exists(), result.summary
     assert f"account '{account}' ran out of credits" in " ".join(mode.why(result.run).split())
-    assert int(result.record["paid_credits"]) >= 4_000_000 * mode.scale
+    assert int(result.record["paid_credits"]) >= 4_000_000 * factor * mode.scale
 
 
 @pytest.mark.extended
