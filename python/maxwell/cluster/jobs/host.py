@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
-from maxwell.cgroup_limits import available_memory_bytes, group_limits
+from maxwell.cgroup_limits import available_memory_bytes, group_limits, physical_memory_bytes
 from maxwell.cluster.transport.connection import connect
 from maxwell.vm.monitors.selection import has_vm_programs
 
@@ -26,7 +25,7 @@ class MemberHost:
 
     def memory_bytes(self) -> int:
         """Returns the memory that the node may use."""
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        memory_bytes = physical_memory_bytes()
         return min(memory_bytes, group_limits().memory_bytes or memory_bytes)
 
     def available_memory_bytes(self) -> int:
