@@ -12,6 +12,7 @@ from simulation.steps import (
     IDLE,
     SHORT,
     SPIN,
+    drain,
     drained,
     funded_cluster,
     join,
@@ -153,3 +154,21 @@ async def test_store_rollback_reruns_no_job_and_duplicates_no_reservation(world,
     }
     assert (await world.wait(short, via=b)).exit_code == 0
     assert {len(job.attempts) for job in world.jobs.values()} == {1}
+
+
+@simulated
+async def test_energy_limit_holds_if_a_node_is_cut_off_as_it_starts_the_job(world):
+    a, b = await funded_cluster(world, "ab")
+
+    def cut_off():
+        world.nats.partition("a")
+        a.has_had_faults = True
+
+    a.compile_s = 2
+    on_row(world, lambda row: row.state == "reserved", lambda: world.loop.call_later(1, cut_off))
+    await drain(b)
+    job = await world.submit(a, "job", SPIN, restart="lost", funds="10 J", energy_max="10 J")
+    await drain(b, on=False)
+    ended = await world.wait(job, via=b)
+    assert (ended.cause, ended.node) == ("energy_max", "b")
+    assert sum(attempt.slot.burned for attempt in job.attempts) <= 10 * J

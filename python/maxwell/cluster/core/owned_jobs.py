@@ -61,11 +61,23 @@ class OwnedJobs:
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.pid = "running", pid
 
-    def on_start_failed(self, name: str, fence: int, exit_record: str, *, is_final: bool) -> None:
-        """Records a failed start. With `is_final`, the job is not retried on any node."""
+    def on_start_failed(
+        self,
+        name: str,
+        fence: int,
+        exit_record: str,
+        usage: JobUsage | None = None,
+        *,
+        is_final: bool,
+    ) -> None:
+        """Records a failed start. With `is_final`, the job is not retried on any node.
+
+        `usage` is that of the earlier attempts, and replaces the attempt's first checkpoint.
+        """
         attempt = self._attempt(name, fence)
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.exit_record, attempt.is_final = "refused", exit_record, is_final
+            attempt.usage = usage
 
     def on_exited(
         self,
@@ -182,6 +194,7 @@ class OwnedJobs:
             self._cache.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
             actions.append(Start(row))
         elif attempt.state == "refused":
+            row = replace(row, usage=attempt.usage or row.usage)
             if attempt.is_final:
                 actions.append(self._cache.write(self._ended_row(row, attempt)))
             else:

@@ -22,7 +22,7 @@ from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.result_delivery import SavedResults
 from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
-from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
+from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint, store_first_checkpoint
 from maxwell.cluster.jobs.vms.local_vms import VmExit, resumed_config
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
@@ -209,7 +209,7 @@ class LocalJobs:
                     is_final = False
                 await self._clean_up(name, fence)
                 self._reconciler.on_start_failed(
-                    name, fence, encode_error(error), is_final=is_final
+                    name, fence, encode_error(error), row.usage, is_final=is_final
                 )
         else:
             self._failing_since_s.pop(row.id, None)
@@ -293,6 +293,8 @@ class LocalJobs:
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
         request = replace(request, restarts=row.restarts, attempts=attempt_history(row))
         request = replace(request, paused_by="owner" if row.is_paused else None)
+        if replicates and process.energy_max_uj is not None:
+            await store_first_checkpoint(self._member, self._engine, process, row.usage)
         async with self._member.billing.funding(row):
             return await self._submit(row, request)
 

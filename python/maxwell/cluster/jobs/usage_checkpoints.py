@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError
+from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.records.job_usage import JobUsage
 
 TIMEOUT_S: Final = 10.0
 """Time to wait for the write. The engine resends a checkpoint that is not confirmed."""
@@ -22,15 +24,34 @@ TIMEOUT_S: Final = 10.0
 async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
-    """Writes a job's usage to the cluster store, then confirms the write to the engine.
+    """Writes a job's usage to the cluster store, then confirms the write to the engine."""
+    if await _store(member, checkpoint.name, checkpoint.version, checkpoint.usage):
+        with suppress(MaxwellError):  # the node is stopping
+            await engine.request(
+                messages.Replicated(checkpoint.pid, checkpoint.version), messages.Done
+            )
 
-    Does nothing if a newer attempt has replaced the attempt on this node.
+
+async def store_first_checkpoint(
+    member: MemberContext, engine: EngineClient, process: ProcessConfig, prior: JobUsage
+) -> None:
+    """Stores what an attempt may use before its first report, which a partition could prevent.
+
+    Raises:
+        NodeError: MX2030 if the write is not confirmed.
     """
-    reconciler, name = member.reconciler, checkpoint.name
+    bound = await engine.request(messages.BoundUsage(process, prior), messages.UsageBound)
+    if not await _store(member, process.name, 0, bound.usage):
+        raise NodeError(f"cluster request timed out: {process.name!r} cannot start", code="MX2030")
+
+
+async def _store(member: MemberContext, name: str, version: int, usage: JobUsage) -> bool:
+    """Returns whether the usage was stored; never if a newer attempt has replaced this node's."""
+    reconciler = member.reconciler
     attempt = reconciler.attempts.get(name)
     if attempt is None:
-        return
-    position = attempt.fence, checkpoint.version
+        return False
+    position = attempt.fence, version
 
     def is_current(row: JobRow) -> bool:
         return attempt.is_for(row) and row.state in ("reserved", "running")
@@ -38,7 +59,7 @@ async def store_checkpoint(
     def update(row: JobRow) -> JobRow:
         if not is_current(row) or row.checkpoint >= position:
             return row
-        return replace(row, usage=checkpoint.usage, checkpoint=position)
+        return replace(row, usage=usage, checkpoint=position)
 
     def is_stored() -> bool:
         row = reconciler.jobs.get(name)
@@ -50,8 +71,4 @@ async def store_checkpoint(
     reconciler.amend(name, attempt.id, update)
     member.wake()
     await member.wait_until(is_decided, timeout_s=TIMEOUT_S)
-    if is_stored():
-        with suppress(MaxwellError):  # the node is stopping
-            await engine.request(
-                messages.Replicated(checkpoint.pid, checkpoint.version), messages.Done
-            )
+    return is_stored()

@@ -218,6 +218,13 @@ class Replicated(msgspec.Struct, frozen=True, tag="replicated"):
     version: int
 
 
+class BoundUsage(msgspec.Struct, frozen=True, tag="bound_usage"):
+    """Gets the most that a job can have used if its next attempt is lost without a `Checkpoint`."""
+
+    process: ProcessConfig
+    prior: JobUsage
+
+
 class WriteStdin(msgspec.Struct, frozen=True, tag="input"):
     """Writes to a process's stdin. The response is sent when more data can be accepted."""
 
@@ -324,6 +331,7 @@ Operation: TypeAlias = (
     | Lease
     | Renew
     | Replicated
+    | BoundUsage
     | WriteStdin
     | ListAccounts
     | OpenAccount
@@ -445,6 +453,12 @@ class UsageResult(msgspec.Struct, frozen=True, tag="usage"):
     used: Used
 
 
+class UsageBound(msgspec.Struct, frozen=True, tag="usage_bound"):
+    """The response to `BoundUsage`."""
+
+    usage: JobUsage
+
+
 class SupplyResult(msgspec.Struct, frozen=True, tag="counted"):
     """The response that carries the node's credit totals."""
 
@@ -473,6 +487,7 @@ Result: TypeAlias = (
     | GrantMade
     | GrantList
     | UsageResult
+    | UsageBound
     | RewardList
     | Verdicts
     | Ledgers

@@ -102,6 +102,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ResumeVm,
         messages.SetReserved,
         messages.Replicated,
+        messages.BoundUsage,
         ledger_messages.ListHoldings,
         ledger_messages.ConfirmLedgers,
     ),
@@ -461,6 +462,8 @@ class RequestDispatcher:
                 self._checkpoints.confirm(pid, version)
                 self._engine.poll_subsystems()  # releases the calls that waited for it
                 return messages.Done()
+            case messages.BoundUsage(process=process, prior=prior):
+                return messages.UsageBound(self._checkpoints.before_start(process, prior))
             case messages.ListAccounts():
                 return messages.AccountList(self._accounts.records())
             case messages.OpenAccount(account=account):

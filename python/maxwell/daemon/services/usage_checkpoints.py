@@ -16,9 +16,11 @@ from maxwell.units import PPM
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.job_usage import JobUsage
 
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
@@ -80,6 +82,11 @@ class Checkpoints(UsageStore):
             return False
         return not self._is_limited(entry) or self._engine.commit()
 
+    def before_start(self, config: ProcessConfig, prior: JobUsage) -> JobUsage:
+        """Returns the usage that the cluster must store before a process is submitted."""
+        max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S
+        return prior.plus(_affordable_uj(config, max_uj, config.funds_uj, prior), ())
+
     def start(self, entry: ProcessEntry) -> None:
         """Sends a newly started process's usage to the cluster, if it is replicated."""
         if entry.replicates_usage and entry.exit_status is None:
@@ -122,13 +129,19 @@ class Checkpoints(UsageStore):
         max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
         if entry.gpu is not None:
             max_uj += entry.gpu.limit_mw * 1_000 * UNREPORTED_S
-        if not (config.top_up or config.default_budget_uj):
-            max_uj = min(max_uj, self._engine.economy.ledger.statement(entry.pid).balance)
-        used_uj = entry.prior.plus(entry.local_uj, entry.worst_case).used_uj
-        return max(0, min(max_uj, config.energy_max_uj - used_uj))
+        usage = entry.prior.plus(entry.local_uj, entry.worst_case)
+        balance = self._engine.economy.ledger.statement(entry.pid).balance
+        return _affordable_uj(config, max_uj, balance, usage)
 
     def _is_limited(self, entry: ProcessEntry) -> bool:
         """Returns whether the process's model calls count against a limit, budget or grant."""
         config, ledger = entry.config, self._engine.economy.ledger
         is_paid = entry.calls is not None and entry.calls.energy.is_paid
         return is_paid or config.has_lifetime_limit or ledger.has_daily_limit(config.account)
+
+
+def _affordable_uj(config: ProcessConfig, energy_uj: int, balance: int, usage: JobUsage) -> int:
+    """Returns the part of `energy_uj` that a process's funds and `energy_max` still allow."""
+    if not (config.top_up or config.default_budget_uj):
+        energy_uj = min(energy_uj, balance)
+    return max(0, min(energy_uj, (config.energy_max_uj or 0) - usage.used_uj))
