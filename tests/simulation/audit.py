@@ -126,8 +126,9 @@ class Audit:
         )
         if attempt.is_superseded:
             return
-        # A job that is killed while it is reserved stops when its node learns of that.
-        is_stopping = submitted.is_killed and job.stored_result == (attempt.node.name, 0)
+        # A reserved job that is killed or withdrawn stops when its node learns of that.
+        is_cancelled = submitted.is_killed or submitted.answer is None
+        is_stopping = is_cancelled and job.stored_result == (attempt.node.name, 0)
         self._require(
             is_stopping or (job.result is None and job.stored_result is None),
             "one result",
