@@ -96,6 +96,7 @@ class DaemonLoop:
             if api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle:
                 api_process.channel.release()
         api_process.flush()
+        self._stores.store.scrub_if_due()  # After the messages, which must not wait for it.
         api_process.sweep_uploads(dispatcher.processes)
         if api_process.needs_restart:
             cells.unwatch(api_process.channel.fileno())
@@ -139,6 +140,7 @@ class DaemonLoop:
         self.api_process.channel.release()
         stores.persistent.fence.sync(force=True)
         stores.meters.close()
+        stores.store.scrub_if_due(force=True)  # Closing keeps the log if a reader is connected.
 
     def _commit(self, *, force: bool = False) -> bool:
         """Commits pending state and returns whether queued messages may be sent.

@@ -94,6 +94,8 @@ def open_and_recover(
     store.after_commit(persistent.fence.sync)
     persistent.fence.sync()
     meters.clear()
+    if recovered.boot_record.boot > 1:
+        store.rebuild()
     remove_stale_checkpoints(
         state.path / CHECKPOINTS_DIR, (row.continuation for row in recovered.waiting.values())
     )

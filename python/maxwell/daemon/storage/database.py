@@ -6,6 +6,10 @@ commits before sending messages, so a crash never loses acknowledged credits.
 If the disk is full, nothing is written and the transaction is retried later (`MX2007`). Any other
 error leaves the disk's contents unknown, so the daemon must exit and recover on its next start
 (`MX2008`).
+
+A deleted row can survive in three places, which matters for tables with secrets: in freed space
+(see `secure_delete`), in a page that it has moved out of (see `Store.table`), and in the
+write-ahead log (see `Store.scrub_if_due`).
 """
 
 from __future__ import annotations
@@ -32,6 +36,8 @@ APPLICATION_ID: Final = 0x4D58574C
 CACHE_KIB: Final = 8 << 10
 JOURNAL_BYTES_KEPT: Final = 16 << 20
 """Size to which SQLite truncates a larger write-ahead log."""
+SCRUB_INTERVAL_S: Final = 2.0
+"""Minimum interval between the checkpoints that remove deleted secrets from the files."""
 OPEN_BYTES_MIN: Final = 1 << 20
 """With less free space, a failure to open the database is attributed to a full disk."""
 _LOCKED_HINT: Final = "close the program that has locked the database, such as a sqlite3 shell"
@@ -86,11 +92,14 @@ class Table(Generic[K, T]):
     """A key-value table. Values are serialized at commit time, not on assignment.
 
     If `is_binding` is true, changes must be committed before they are acknowledged. Otherwise they
-    wait for the next regular commit.
+    wait for the next regular commit. `indent` is whitespace to store before each value.
     """
 
-    def __init__(self, store: Store, name: str, kind: type[T], *, is_binding: bool) -> None:
+    def __init__(
+        self, store: Store, name: str, kind: type[T], *, is_binding: bool, indent: bytes = b""
+    ) -> None:
         self.is_binding: Final = is_binding
+        self._indent = indent
         self._store = store
         self._name = name
         self._encoder = msgspec.json.Encoder(enc_hook=encode_path)
@@ -135,6 +144,11 @@ class Table(Generic[K, T]):
         self._deleted_prefixes.append(start)
         self._store.mark_changed(self)
 
+    @property
+    def has_deletions(self) -> bool:
+        """Whether the next commit deletes rows."""
+        return bool(self._dropped or self._deleted_prefixes)
+
     def write(self, connection: sqlite3.Connection) -> int:
         """Writes staged changes in the open transaction and returns the row count."""
         for start in self._deleted_prefixes:
@@ -145,9 +159,10 @@ class Table(Generic[K, T]):
             deleted = ((key,) for key in self._dropped)
             connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
         if self._changed:
-            upserts = zip(
-                self._changed, map(self._encoder.encode, self._changed.values()), strict=True
-            )
+            values = map(self._encoder.encode, self._changed.values())
+            if self._indent:
+                values = (self._indent + value for value in values)
+            upserts = zip(self._changed, values, strict=True)
             connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", upserts)  # noqa: S608 - trusted table name
         return len(self._changed) + len(self._dropped)
 
@@ -197,6 +212,9 @@ class Store:
         self._changed: dict[Table[Any, Any], None] = {}
         self.is_binding = False
         self._commit_callbacks: list[Callable[[], None]] = []
+        self._secret_tables: dict[str, Table[Any, Any]] = {}
+        self._needs_scrub = False
+        self._scrub_due_s = 0.0
         self.written_s: Final = max(map(_mtime_s, (path, path.with_name(f"{path.name}-wal"))))
         try:
             with suppress(FileExistsError):
@@ -236,10 +254,14 @@ class Store:
                 hint="choose another directory with --state",
             )
         check_database_version(self.path, version, len(migrations))
+        # SQLite keeps less than a quarter page of a row in the B-tree, and the rest in overflow.
+        self._secret_indent: bytes = b" " * (execute("PRAGMA page_size").fetchone()[0] // 4)
         if is_read:
             return
         execute("PRAGMA journal_mode = WAL")
         execute("PRAGMA synchronous = FULL")
+        execute("PRAGMA secure_delete = ON")  # The default depends on how SQLite was built.
+        execute("PRAGMA temp_store = MEMORY")  # `rebuild` must not copy secrets to /var/tmp.
         execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         execute(f"PRAGMA journal_size_limit = {JOURNAL_BYTES_KEPT}")
         if version < len(migrations) and (is_new or not keeps_version):
@@ -272,8 +294,15 @@ class Store:
 
     # Tables.
 
-    def table(self, name: str, kind: type[T], *, is_binding: bool = False) -> Table[Any, T]:
-        """Returns a table with integer or string keys, creating it if missing."""
+    def table(
+        self, name: str, kind: type[T], *, is_binding: bool = False, has_secrets: bool = False
+    ) -> Table[Any, T]:
+        """Returns a table with integer or string keys, creating it if missing.
+
+        With `has_secrets`, `scrub_if_due` removes every trace of deleted rows. When SQLite
+        rebalances a B-tree, it leaves copies of rows that even `secure_delete` does not erase. It
+        never moves overflow pages, so leading whitespace, which JSON ignores, puts values there.
+        """
         assert name.isidentifier(), "table names must be identifiers"
         try:
             self._connection.execute(
@@ -282,7 +311,11 @@ class Store:
             )
         except sqlite3.Error as error:
             raise self._startup_error(str(error)) from error
-        return Table(self, name, kind, is_binding=is_binding)
+        indent = self._secret_indent if has_secrets else b""
+        table = Table[Any, T](self, name, kind, is_binding=is_binding, indent=indent)
+        if has_secrets:
+            self._secret_tables[name] = table
+        return table
 
     def has_table(self, name: str) -> bool:
         """Returns whether a table exists, without creating it."""
@@ -344,6 +377,7 @@ class Store:
                     hint=f"{hint}; the node then resumes accepting work",
                 ) from error
             raise self._fatal_error(str(error)) from error
+        self._needs_scrub |= any(table.has_deletions for table in self._secret_tables.values())
         for table in changed:
             table.clear_staged()
         self._changed, self.is_binding = {}, False
@@ -359,6 +393,36 @@ class Store:
         stats.slowest_ns = max(stats.slowest_ns, took_ns)
         bound_ms = 1 << max(0, (took_ns - 1) // 1_000_000).bit_length()
         stats.by_ms[bound_ms] = stats.by_ms.get(bound_ms, 0) + 1
+
+    # Erasing secrets.
+
+    def scrub_if_due(self, *, force: bool = False) -> None:
+        """Empties the write-ahead log if secrets were deleted, at most once per interval.
+
+        Only a checkpoint erases them in the database file, and only truncation in the log. This
+        never waits: if a reader (such as a backup) or a disk error prevents it, a later call does.
+        """
+        if not self._needs_scrub or not (force or self.clock.monotonic_s() >= self._scrub_due_s):
+            return
+        with suppress(sqlite3.Error):  # The log stays valid, and commits report a failing disk.
+            is_blocked = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
+            self._needs_scrub = bool(is_blocked)
+        self._scrub_due_s = self.clock.monotonic_s() + SCRUB_INTERVAL_S
+
+    def rebuild(self) -> None:
+        """Rewrites the database without the deleted rows that a crash or an older release left.
+
+        The time is proportional to the database's size, so call this only at startup. Without disk
+        space for a copy, only the log is emptied.
+        """
+        execute = self._connection.execute
+        with suppress(sqlite3.Error):
+            for name in self._secret_tables:
+                update = f"UPDATE {name} SET value = CAST(? || value AS BLOB)"  # noqa: S608 - trusted table name
+                execute(f"{update} WHERE substr(value, 1, 1) != x'20'", (self._secret_indent,))
+            execute("VACUUM")
+        self._needs_scrub = True
+        self.scrub_if_due(force=True)
 
     def copy(self, target: Path) -> None:
         """Writes a consistent copy to a new file with mode 0600, while the store is in use.

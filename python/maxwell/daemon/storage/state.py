@@ -184,8 +184,12 @@ class PersistentState:
         self.revoked: Final = store.table("revoked", int, is_binding=True)
         self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
         self.endowed: Final = store.table("endowed", int)
-        self.processes: Final = store.table("processes", ProcessRow, is_binding=True)
-        self.batches: Final = store.table("batches", BatchTemplate, is_binding=True)
+        self.processes: Final = store.table(
+            "processes", ProcessRow, is_binding=True, has_secrets=True
+        )
+        self.batches: Final = store.table(
+            "batches", BatchTemplate, is_binding=True, has_secrets=True
+        )
         self.batch_cursors: Final = store.table("batch_cursors", BatchCursor, is_binding=True)
         self.batch_results: Final = store.table("batch_results", Process)
         self.results: Final = store.table("results", str)
