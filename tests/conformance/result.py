@@ -162,7 +162,7 @@ class Result:
         if crashed:
             return
         assert confirmed_microusd == self.invoice.reported_microusd
-        unknown = sum(not line.usage_reported for line in lines)
+        unknown = self.invoice.unanswered + sum(not line.usage_reported for line in lines)
         assert self.billed("reserve_charged") == unknown
         assert self.billed("calls") - self.billed("failed") <= len(lines) <= self.billed("calls")
         if unknown:

@@ -115,6 +115,23 @@ def test_spans_name_tools_and_follow_the_conversation(mode, collector, tmp_path)
     assert PRIVATE not in str(collector.requests)
 
 
+@pytest.mark.parametrize(
+    "mode_name",
+    [
+        pytest.param("command", marks=pytest.mark.extended),
+        *(pytest.param(name, marks=pytest.mark.slow) for name in ("fleet", "node", "cluster")),
+    ],
+)
+def test_span_joins_the_callers_trace(private_mode, mode_name, collector, tmp_path):
+    mode, trace, parent = private_mode(environ=collector.environ), "ab" * 16, "cd" * 8
+    files = {"own.env": f"TEST_TRACEPARENT=00-{trace}-{parent}-00\n"}
+    steps = [chat(), chat(model="unpriced")]
+    job = Job(steps, environ=collector.environ, files=files, env_file="own.env", spend_max="1USD")
+    assert run_until(lambda: len(collector.spans) >= 2, mode, job, tmp_path).statuses == [200, 400]
+    parents = [(span.trace_id.hex(), span.parent_span_id.hex()) for span in collector.spans]
+    assert parents == [(trace, parent)] * 2
+
+
 @pytest.mark.slow
 @only("node")
 def test_a_job_keeps_its_trace_when_it_restarts(private_mode, collector):

@@ -24,6 +24,8 @@ def random_call(random):
             *[{"cached_tokens": random.randrange(1, 2_000)}] * 3,
             {"omit_usage": True},
             {"disconnect": True},
+            {"drop": True},
+            {"overload": True},
             {"stream_error": True},
             {"status": random.choice([400, 429, 500])},
         ]

@@ -107,6 +107,8 @@ class Workload:
         headers = {"content-type": "application/json"}
         if key := os.environ.get(key_variable):
             headers[header] = f"Bearer {key}" if header == "authorization" else key
+        if parent := os.environ.get("TEST_TRACEPARENT"):
+            headers["traceparent"] = parent
         if service == "anthropic":
             headers["anthropic-version"] = "2023-06-01"
         data = json.dumps(body).replace("$PREVIOUS_ID", self.previous_id).encode()

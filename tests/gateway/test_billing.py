@@ -107,14 +107,14 @@ def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str
             wait_until(lambda: purse.reserved == NOTHING)
             outcomes.append((completed, purse.spent.cost_microusd - before))
         (bill,) = run.close()
-    costs = {cost for _, cost in outcomes}
-    assert len(costs) == 2
-    assert exact in costs, "known from the event that carries the usage on"
-    assert max(costs) > exact, "before it, all that was reserved"
-    assert outcomes[0][1] == max(costs)
+    costs = [cost for _, cost in outcomes]
+    estimates = costs[: costs.index(exact)]
+    assert set(costs[len(estimates) :]) == {exact}, "known from the event that carries the usage on"
+    assert min(estimates) > 0
     assert bill.calls == len(outcomes)
-    assert bill.cost_microusd == purse.spent.cost_microusd == sum(cost for _, cost in outcomes)
-    assert bill.reserve_charged == sum(cost == max(costs) for _, cost in outcomes)
+    assert bill.cost_microusd == purse.spent.cost_microusd == sum(costs)
+    assert bill.reserve_charged == bill.failed == len(estimates)
+    assert bill.unconfirmed_microusd == sum(estimates)
 
 
 def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> None:
@@ -129,11 +129,11 @@ def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> N
     assert purse.spent.cost_microusd == bill.cost_microusd
 
 
-def test_provider_timeout_or_disconnect_is_charged_its_reservation(
+def test_provider_timeout_or_disconnect_is_charged_an_estimate(
     provider: Provider, start: StartRun
 ) -> None:
     purse = Purse(None, 500_000)
-    with start(purse, read_timeout_s=0.2) as run:
+    with start(purse, read_timeout_s=0.05) as run:
         with pytest.raises(openai.InternalServerError, match="timed out waiting for a response"):
             run.openai(max_retries=0).chat.completions.create(
                 model=MINI, messages=user_messages("hold"), max_tokens=1_000
@@ -147,7 +147,9 @@ def test_provider_timeout_or_disconnect_is_charged_its_reservation(
         (interrupted,) = run.close()
     for bill in (timed_out, interrupted):
         assert (bill.calls, bill.failed, bill.reserve_charged) == (1, 1, 1)
-    assert timed_out.cost_microusd + interrupted.cost_microusd == purse.spent.cost_microusd > 1_200
+    assert timed_out.cost_microusd + interrupted.cost_microusd == purse.spent.cost_microusd
+    # The client waited, so the timeout came after 0.3 s, or 75 tokens at 0.6 microdollars.
+    assert timed_out.unconfirmed_microusd >= 45
 
 
 def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun) -> None:

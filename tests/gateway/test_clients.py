@@ -171,8 +171,8 @@ def test_an_unlisted_model_is_refused_with_the_line_to_add(start: StartRun, tmp_
     with start(Purse(100 * KILOJOULE, 500_000), tariff=tariff) as run:
         run.openai().chat.completions.create(model="our-own", messages=user_messages("?"))
         bill = run.close()
-    assert [(b.cost_microusd, b.energy_uj) for b in bill] == [(3_000, KILOJOULE)]
-    assert bill[0].cost_source == bill[0].energy_source == "own table"
+    assert [(b.cost_microusd, b.cost_source) for b in bill] == [(3_000, "own table")]
+    assert bill[0].energy_source.startswith("default estimate")
 
 
 def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) -> None:

@@ -184,7 +184,7 @@ def test_tariff_and_published_price_take_precedence(server, tmp_path):
 def test_unnamed_server_is_not_metered_and_the_option_is_suggested(server):
     with (
         metering(server, servers=[]) as run,
-        pytest.raises(openai.BadRequestError, match=f"--model-server {server.address}"),
+        pytest.raises(openai.APIStatusError, match="default estimate, which --model-server"),
     ):
         ask(run, 0)
 

@@ -77,7 +77,7 @@ def test_energy_limit_reaches_ollama(api, maximum, tmp_path):
 
 
 def test_rejected_limit_keys_are_retried_once_and_remembered():
-    with session() as s:
+    with session(100_000) as s:
         for model in ("o3", "gpt-4o", "gpt-4o"):
             assert s.call("chat", model=model).status_code == 200
     assert [request.status for request in s.provider.requests] == [200, 400, 200, 200]
@@ -90,7 +90,7 @@ def test_injected_maximum_is_lowered_to_the_servers_context(monkeypatch):
         return openai_api.chat(request)
 
     monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", small_context)
-    with session() as s:
+    with session(100_000) as s:
         assert s.call("openrouter").status_code == 200
         assert s.call("openrouter", maximum=5_000).status_code == 400
 

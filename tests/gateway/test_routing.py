@@ -146,7 +146,7 @@ def test_unknown_model_is_served_unchanged_without_a_limit():
         s.http.headers["Authorization"] = f"Bearer {part['OPENAI_API_KEY']}"
         assert s.call("chat", model="llama3.2").status_code == 400
     (record,) = s.records()
-    assert (record.output_tokens, record.cost_source, record.energy_source) == (100, "", "")
+    assert (record.output_tokens, record.cost_source) == (100, "")
     assert "max_tokens" not in s.last_body
 
 
@@ -176,3 +176,14 @@ def test_gemini_upload_continues_through_the_gateway(monkeypatch):
         del s.http.headers["Authorization"]
         assert s.http.post(url).status_code == 204
     assert paths[1] == "/upload/v1beta/files?upload_id=7"
+
+
+def test_only_a_valid_traceparent_is_recorded():
+    valid = f"00-{'ab' * 16}-{'cd' * 8}-01"
+    later = f"01{valid[2:]}"
+    invalid = [valid.upper(), f"{valid}-x", f"ff{valid[2:]}", valid.replace("ab", "00"), "x"]
+    with session() as s:
+        for header in (valid, f"{later}-x", *invalid):
+            s.http.headers["traceparent"] = header
+            s.call("chat")
+    assert [record.traceparent for record in s.records()] == [valid, later, *[""] * len(invalid)]

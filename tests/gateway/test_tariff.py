@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.cost_bounds import CostBound
-from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.protocols.base import ApiAdapter
@@ -88,7 +87,7 @@ def test_models_are_found_by_name(model, provider, usd_per_million, has_energy) 
     terms = TARIFF.terms(model, provider, "http://127.0.0.1:1")
     counts = {"input_tokens": 0, "output_tokens": 1}
     assert terms.prices.cost_microusd(counts, {}, NOW) == usd_per_million
-    assert bool(terms.energy_source) == has_energy
+    assert terms.joules.is_default != has_energy
 
 
 def test_ollama_cloud_models_are_not_free() -> None:
@@ -178,16 +177,6 @@ def test_tariff_file_location(tmp_path: Path) -> None:
         read_tariff_file(tmp_path / "none.toml", wanted=True)
 
 
-def test_energy_rate_is_required_only_with_energy_limit() -> None:
-    embeddings = "text-embedding-3-small"
-    terms = TARIFF.terms(embeddings, "openai", "")
-    with pytest.raises(Refusal, match=r'no energy figure .* = \{ input_energy = "… J" \}'):
-        TARIFF.check(terms, embeddings, "openai", (True, True), writes=False)
-    TARIFF.check(terms, embeddings, "openai", (False, True), writes=False)
-    assert terms.energy_source == ""
-    assert terms.prices.cost_microusd({"input_tokens": 1_000_000}, {}, NOW) == 20_000
-
-
 def read_entries(tmp_path: Path, *entries: tuple[str, int | str]) -> tuple[Tariff, list[str]]:
     """Reads a tariff with one line per entry: a name, and a price in USD or the table's keys."""
     file = tmp_path / "tariff.toml"
@@ -262,3 +251,29 @@ def test_equal_duplicates_and_a_model_named_like_a_tier_are_accepted(tmp_path: P
     assert not warnings
     for name, context, cost in [("M", {}, 1), ("m", {"speed": "fast"}, 2), ("x@flux", {}, 3)]:
         assert price(tariff, name, **context) == cost
+
+
+@pytest.mark.parametrize(
+    ("model", "tier", "usd"),
+    [
+        ("gpt-4.1", "", 100),
+        ("GPT-4.1-nano", "", 100),
+        ("gpt-4.1-mini", "", 50),
+        ("gpt-4.1-mini-2025-04-14", "", 50),
+        ("gpt-4.1-nano", "priority", 200),
+        ("acme/big-mini", "", 7),
+        ("gpt-4o", "", 2.5),
+        ("unlisted", "", 1),
+    ],
+)
+def test_wildcard_yields_to_exact_names_and_longer_patterns(tmp_path, model, tier, usd):
+    entries = {"*": 1, "*-mini": 7, "gpt-4.1*": 100, "gpt-4.1*@priority": 200, "gpt-4.1-mini": 50}
+    tariff, warnings = read_entries(tmp_path, *entries.items())
+    prices = tariff.terms(model, "openai", "").prices
+    assert prices.cost_microusd({"input_tokens": 1}, {"service_tier": tier}, NOW) == usd
+    assert warnings == []
+
+
+def test_unsupported_wildcard_causes_a_warning(tmp_path):
+    _, (warning,) = read_entries(tmp_path, ("gpt-4.?", 1))
+    assert "the only wildcard is *" in warning

@@ -11,7 +11,7 @@ from maxwell.gateway.billing_ipc import Provider
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.providers import PROVIDERS
-from maxwell.gateway.stream_cancellation import OutputEstimate, cancelling_providers
+from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
 from support.reasoning_provider import CACHED_TOKENS, serving
@@ -164,15 +164,3 @@ def test_setting_applies_only_to_custom_urls():
     assert cancelling_providers(named, custom) == {"ollama"}
     with pytest.raises(ConfigError, match="unknown provider: 'opneai'"):
         cancelling_providers({"MAXWELL_GATEWAY_CANCEL": "opneai"}, custom)
-
-
-def test_estimate_covers_a_token_per_byte_and_grows_with_time():
-    estimate = OutputEstimate()
-    for kind in ("delta", "done"):
-        text = b'a\\"' * 100_000
-        estimate.add(
-            b'data: {"type":"response.output_text.%b","delta":"%b"}' % (kind.encode(), text)
-        )
-    assert estimate.tokens() == 300_000
-    estimate._sent_at -= 3_600
-    assert estimate.tokens() > 900_000

@@ -1,13 +1,14 @@
 """Reads AWS's binary event stream, `application/vnd.amazon.eventstream`.
 
 A message has its total length, the length of its headers, a checksum, the headers, the payload and
-another checksum. Messages are forwarded unchanged, so the client verifies the checksums.
+another checksum. The client verifies the checksums.
 """
 
 from __future__ import annotations
 
 import base64
 import struct
+import zlib
 from typing import Final
 
 from maxwell.gateway.json_values import Json, as_object, as_text, decode
@@ -26,6 +27,12 @@ def is_message(event: bytes) -> bool:
     return len(event) >= MESSAGE_BYTES_MIN and int.from_bytes(event[:4]) == len(event)
 
 
+def with_checksum(message: bytes) -> bytes:
+    """Returns a message whose content was overwritten in place, with a valid checksum."""
+    content = message[:-_CHECKSUM_BYTES]
+    return content + zlib.crc32(content).to_bytes(_CHECKSUM_BYTES)
+
+
 def message_data(message: bytes) -> Json:
     """Returns a message's content.
 
@@ -36,7 +43,8 @@ def message_data(message: bytes) -> Json:
     headers = _headers(message[_PRELUDE.size : end])
     payload = as_object(decode(message[end:-_CHECKSUM_BYTES]))
     if headers.get(b":message-type") in {b"exception", b"error"}:
-        return {"type": "error", "error": payload}
+        name = headers.get(b":exception-type", b"").decode(errors="replace")
+        return {"type": "error", "error": {"type": name} | payload}
     kind = headers.get(b":event-type", b"").decode(errors="replace")
     if kind != "chunk":
         return {kind: payload}

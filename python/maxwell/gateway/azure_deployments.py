@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from maxwell.gateway.billing_ipc import TariffEntry
+from maxwell.gateway.energy_estimates import EnergyRates
 from maxwell.gateway.model_rate_lookup import ModelRates
 from maxwell.gateway.model_request import ModelRequest
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.prices import prices_from_tariff
-from maxwell.gateway.published_rates import EnergyRates
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, Route
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ _HIGHEST_PRICES: Final = TariffEntry(
 """The highest list prices of a chat model, GPT-4.5's."""
 _PROBE_RATES: Final = ModelRates(
     prices_from_tariff("probe", _HIGHEST_PRICES, {}),
-    EnergyRates(0, 50_000_000, _HIGHEST_PRICES.source),
+    EnergyRates(0, 100_000_000, _HIGHEST_PRICES.source, 4_000_000),
 )
 
 

@@ -37,6 +37,8 @@ class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The fee for one search."""
     input_uj: int | None = None
     """Energy per input token, or None if the entry has no energy values."""
+    cached_uj: int | None = None
+    """Energy per cached input token; None means `input_uj`."""
     ignores_input: bool = False
     """Whether the entry sets `output_energy` but not `input_energy`."""
     output_uj: int = 0
@@ -100,8 +102,8 @@ class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
 class Account(NamedTuple):
     """The budget that a gateway API key spends from.
 
-    `purse` is the budget's ID. The two flags in `requires` say whether a model needs an energy
-    estimate and a price, respectively, for the budget's limits to be enforced.
+    `purse` is the budget's ID. The two flags in `requires` say whether the budget depends on a
+    model's energy estimate, and on its price.
     """
 
     purse: int
@@ -124,7 +126,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The environment variables that contain the key."""
     is_confined: bool
     requires: tuple[bool, bool]
-    """Two flags: whether a model needs an energy estimate, and a price, to be called."""
+    """The root budget's `Account.requires`."""
     caps_energy: bool = False
     """Whether `energy_max` or a grant limits the energy of calls, and not only the job's budget."""
     providers: dict[str, Provider]

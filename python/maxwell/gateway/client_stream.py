@@ -21,7 +21,7 @@ class ClientStream:
 
     def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         self._request = request
-        self._response = response
+        self.response = response
         self._disconnected_at: float | None = None
 
     @property
@@ -32,23 +32,23 @@ class ClientStream:
 
     async def open(self) -> None:
         """Sends the response headers."""
-        await self._run_or_abort(self._response.prepare(self._request))
+        await self._run_or_abort(self.response.prepare(self._request))
 
     async def write(self, data: bytes) -> None:
         """Sends data, unless the client has disconnected."""
         if data and self._disconnected_at is None:
-            await self._run_or_abort(self._response.write(data))
+            await self._run_or_abort(self.response.write(data))
 
     async def close(self) -> None:
         """Ends the response normally."""
         if self._disconnected_at is None:
-            await self._run_or_abort(self._response.write_eof())
+            await self._run_or_abort(self.response.write_eof())
 
     async def fail(self, event: bytes) -> web.StreamResponse:
         """Sends an error event, aborts the connection and returns the response."""
         await self.write(event)
         self.abort()
-        return self._response
+        return self.response
 
     def abort(self) -> None:
         """Aborts the connection so that a truncated response does not look complete."""

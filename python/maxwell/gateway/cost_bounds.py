@@ -93,8 +93,11 @@ class CostBound:
         self.longest = max(entry.output_max for entry in self._passes)
         self.shortest = min(self.longest, request.thinking_tokens + SHORTEST_TOKENS)
 
-    def amount(self, output_tokens: int) -> Amount:
-        """Returns the worst-case cost of the call for an output token limit."""
+    def amount(self, output_tokens: int, searches: int | None = None) -> Amount:
+        """Returns the worst-case cost of the call for an output token limit.
+
+        `searches` is the number of web searches seen, if it is known.
+        """
         energy_uj, cost = 0, Decimal(0)
         for entry in self._passes:
             output_count = (
@@ -103,6 +106,8 @@ class CostBound:
             input_count, input_cost = entry.input_tokens, entry.input_microusd
             if (search := self._search) is not None:
                 uses = search.allowed(output_tokens, self._requested_tokens)
+                if searches is not None and search.uses > 1:  # A single one may be invisible.
+                    uses = min(search.uses, searches)
                 written = min(output_tokens, entry.output_max)
                 input_count = search.input_tokens(uses, input_count, written)
                 input_cost = input_count * entry.searched_token_microusd

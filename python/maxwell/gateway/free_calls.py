@@ -64,9 +64,11 @@ async def _send(
     request: web.BaseRequest, route: Route, upstream: Upstream, data: bytes
 ) -> tuple[web.Response, bytes]:
     try:
-        async with await upstream.send(request, route.path, data or None) as response:
+        async with await upstream.send(
+            request, route.path, data or None, is_unversioned=route.is_unversioned
+        ) as response:
             body = await read_response(response)
-            relayed = relayed_response(response, body)
+            relayed = relayed_response(response, body, upstream.redactor)
             headers = relayed.headers
             if _UPLOAD_URL in headers:
                 # Gemini clients continue a resumable upload at this URL, without a key header.

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 SUB_BUDGETS_MAX: Final = 1_000
 """Maximum number of open sub-budgets; each uses a few hundred bytes."""
 READ_TIMEOUT_S: Final = 600.0
-"""Provider read timeout, matching the official SDKs."""
+"""Provider read timeout, matching the official SDKs. A connected client extends it."""
 _BACKLOG: Final = 128
 _CLOSE_S_MAX: Final = 2.0
 """How long the gateway process may take to settle the calls of a job that has ended."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.providers import ANTHROPIC, BEDROCK, GEMINI, OPENAI
+from maxwell.gateway.providers import ANTHROPIC, GEMINI, OPENAI
 
 if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Account
@@ -17,8 +17,8 @@ _SEARCH_PROVIDERS: Final = (OPENAI, ANTHROPIC, GEMINI)
 
 def admit_features(
     request: ModelRequest, provider: str, account: Account, *, caps_energy: bool
-) -> tuple[bool, bool]:
-    """Returns whether the request's models need an energy estimate, and a price.
+) -> None:
+    """Checks that a request has a cost bound, if a limit needs one.
 
     Every job has an energy budget, so that alone rules nothing out: its calls are charged what is
     known. A dollar limit, `energy_max`, a grant and a sub-budget must hold.
@@ -34,13 +34,10 @@ def admit_features(
     if not (needs_price or is_capped):
         if request.search is not None:
             request.search = request.search._replace(is_adjustable=False)
-        # Most of Bedrock's models have no published estimate either.
-        return needs_energy and not request.is_media and provider != BEDROCK, False
-    if request.unbounded:
+    elif request.unbounded:
         raise unbounded_error(request.unbounded)
-    if request.search is not None and provider not in _SEARCH_PROVIDERS:
+    elif request.search is not None and provider not in _SEARCH_PROVIDERS:
         raise unbounded_error(f"web search at {provider}")
-    return account.requires
 
 
 def unbounded_error(feature: str) -> Refusal:

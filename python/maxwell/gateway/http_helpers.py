@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from io import BytesIO
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from aiohttp import ClientResponse
+
+    from maxwell.gateway.key_redaction import KeyRedactor
 
 BODY_BYTES_MAX: Final = 64 << 20
 """Body size limit. Providers accept 32 to 50 MB."""
@@ -47,6 +50,10 @@ _STRIPPED_REQUEST_HEADERS: Final = frozenset({"accept-encoding", "cookie", "expe
 _STRIPPED_RESPONSE_HEADERS: Final = frozenset(
     {"alt-svc", "date", "server", "set-cookie", "strict-transport-security"}
 )
+_TRACEPARENT: Final = re.compile(
+    r"((?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-[^,]*)?"
+)
+"""Only later versions than 00 may have further fields."""
 
 
 def find_proxy(address: str) -> str | None:
@@ -79,11 +86,19 @@ def upstream_headers(
     return forwarded
 
 
-def client_headers(response: ClientResponse) -> CIMultiDict[str]:
-    """Returns a provider's response headers, omitting connection-specific headers."""
+def traceparent(request: web.BaseRequest) -> str:
+    """Returns the request's W3C trace context; empty unless it has exactly one valid header."""
+    match = _TRACEPARENT.fullmatch(",".join(request.headers.getall("traceparent", ())))
+    return match[1] if match and not (match[2] and match[1].startswith("00")) else ""
+
+
+def client_headers(response: ClientResponse, redactor: KeyRedactor) -> CIMultiDict[str]:
+    """Returns a provider's response headers, without its key or connection-specific headers."""
     excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
-        (name, value) for name, value in response.headers.items() if name.lower() not in excluded
+        (name, redactor.text(value))
+        for name, value in response.headers.items()
+        if name.lower() not in excluded
     )
 
 
@@ -129,10 +144,13 @@ async def read_response(response: ClientResponse) -> bytes:
     return body.getvalue()
 
 
-def relayed_response(response: ClientResponse, body: bytes) -> web.Response:
+def relayed_response(response: ClientResponse, body: bytes, redactor: KeyRedactor) -> web.Response:
     """Builds the client's copy of a provider's response."""
+    body = redactor.body(body, is_error=response.status >= 300)
     content = BytesIO(body) if len(body) > _WRITE_BYTES_MAX else body
-    return web.Response(status=response.status, body=content, headers=client_headers(response))
+    return web.Response(
+        status=response.status, body=content, headers=client_headers(response, redactor)
+    )
 
 
 def refusal_response(refusal: Refusal, protocol: str) -> web.Response:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.records.model_bill import is_local_server
+from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, is_local_server
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -14,16 +14,21 @@ if TYPE_CHECKING:
 
 def is_open_ended(refused: CallStep) -> bool:
     """Returns whether a call lacked energy for a local server, so its full cost is unknown."""
-    left_uj = refused.left[0]
-    lacks_energy = left_uj is not None and refused.amount.energy_uj > left_uj
-    return lacks_energy and is_local_server(refused.call.energy_source)
+    return _lacks_energy(refused) and is_local_server(refused.call.energy_source)
 
 
 def refusal_text(refused: CallStep) -> str:
     """Names the model of a refused call, and compares its cost with the remaining funds."""
     if is_open_ended(refused):
         return f"{refused.call.model} needs more server time than the remaining energy covers"
-    return f"{refused.call.model} may need {shortfall_text(refused.amount, refused.left)}"
+    text = f"{refused.call.model} may need {shortfall_text(refused.amount, refused.left)}"
+    if _lacks_energy(refused) and refused.call.energy_source.startswith(DEFAULT_ESTIMATE_SOURCE):
+        text += " (a default estimate, which --model-server or the tariff file replaces)"
+    return text
+
+
+def _lacks_energy(refused: CallStep) -> bool:
+    return refused.left[0] is not None and refused.amount.energy_uj > refused.left[0]
 
 
 def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:

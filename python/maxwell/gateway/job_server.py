@@ -17,7 +17,7 @@ from maxwell.gateway.environment import job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.hosted_features import admit_features
-from maxwell.gateway.http_helpers import read_request, refusal_response
+from maxwell.gateway.http_helpers import read_request, refusal_response, traceparent
 from maxwell.gateway.job_limits import JobLimits
 from maxwell.gateway.large_requests import parse_body, requested_model, with_body
 from maxwell.gateway.loops.conversations import Conversations
@@ -25,7 +25,7 @@ from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
-from maxwell.gateway.protocols.bedrock import reject_surcharges
+from maxwell.gateway.protocols.bedrock import inspect_headers, reject_surcharges
 from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
@@ -96,6 +96,8 @@ class JobServer:
             await self._limits.admit(task)
             return await self._dispatch(request, route, key)
         except Refusal as refusal:
+            if upstream := self._upstreams.get(route.provider):
+                refusal.message = upstream.redactor.text(refusal.message)
             return refusal_response(refusal, route.protocol)
         finally:
             del self._tasks[task]
@@ -158,7 +160,7 @@ class JobServer:
         except Refusal as refusal:
             # Budget denials and provider failures are already recorded.
             if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
-                await self._record_rejection(route, data, refusal)
+                await self._record_rejection(request, route, data, refusal)
             raise
 
     async def _call(
@@ -178,26 +180,21 @@ class JobServer:
         parsed = await parse_body(
             route.api, data, route.model, request.headers.get("Content-Type", "")
         )
-        requires = admit_features(
-            parsed, upstream.name, account, caps_energy=self._setup.caps_energy
-        )
-        if upstream.name == BEDROCK and requires[1]:
-            reject_surcharges(parsed, request.headers)
-        if upstream.has_deployments and any(requires) and not parsed.is_media:
+        if upstream.name == BEDROCK:
+            inspect_headers(parsed, request.headers)
+        admit_features(parsed, upstream.name, account, caps_energy=self._setup.caps_energy)
+        needs_price = account.requires[1]
+        if upstream.name == BEDROCK and needs_price:
+            reject_surcharges(parsed)
+        if upstream.has_deployments and any(account.requires) and not parsed.is_media:
             error = await identify_deployment(
                 request, route, parsed.model, upstream, self._budget_client, account.purse
             )
             if error is not None:
                 return error
-        for model in parsed.models:
-            terms, writes = upstream.terms(model), not parsed.is_batch
-            self._tariff.check(
-                terms,
-                model,
-                upstream.name,
-                requires,
-                writes=writes,
-                address=upstream.address,
+        for model in parsed.models if needs_price else ():
+            self._tariff.check_price(
+                upstream.terms(model), model, upstream.name, upstream.address, parsed.context
             )
         call_type = Call if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
@@ -223,7 +220,9 @@ class JobServer:
     def _registered_model(self, route: Route, name: str) -> str | None:
         return None if self._transformers is None else self._transformers.served_name(route, name)
 
-    async def _record_rejection(self, route: Route, data: bytes, refusal: Refusal) -> None:
+    async def _record_rejection(
+        self, request: web.BaseRequest, route: Route, data: bytes, refusal: Refusal
+    ) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
         name = ""
         with suppress(Refusal):
@@ -236,6 +235,7 @@ class JobServer:
                 provider=provider,
                 model=_printable(model[:NAME_LENGTH_MAX]),
                 refused=True,
+                traceparent=traceparent(request),
                 reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
             )
         )

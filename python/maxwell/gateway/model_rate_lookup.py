@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from maxwell.gateway.billing_ipc import FALLBACK_NAME, TariffEntry
+from maxwell.gateway.energy_estimates import EnergyRates, default_energy_rates, find_energy_rates
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_families import find_output_max
 from maxwell.gateway.model_servers.selection import loopback_address
 from maxwell.gateway.prices import Prices, prices_from_tariff
 from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS
-from maxwell.gateway.published_rates import (
-    NAME_LENGTH_MAX,
-    EnergyRates,
-    find_energy_rates,
-    find_output_max,
-    find_prices,
-    nearest_energy_rates,
-)
-from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE, TIERS, dearest_names
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX, find_prices
+from maxwell.gateway.tariff_file import MONEY_EXAMPLE, TIERS, dearest_names
+from maxwell.gateway.tariff_patterns import TariffPatterns
 from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
-from maxwell.units import format_energy, format_power
-from maxwell.util.install_hints import extra_command, has_ecologits
+from maxwell.units import format_power
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,17 +34,21 @@ class ModelRates(NamedTuple):
 
     Attributes:
         context_window: maximum input tokens.
-        output_max: maximum output tokens.
+        output_max: the output tokens to reserve if a request states no maximum.
         is_user_priced: whether the user's tariff file determines the price.
         is_published: whether the model has a published price, even if the tariff overrides it.
+        own_output_max: the length at which the provider itself ends a response.
+        name: the model that an alias stands for, or else the requested name.
     """
 
     prices: Prices | None
-    joules: EnergyRates | None
+    joules: EnergyRates
     context_window: int | None = None
     output_max: int | None = None
     is_user_priced: bool = False
     is_published: bool = False
+    own_output_max: int | None = None
+    name: str = ""
 
     @property
     def cost_source(self) -> str:
@@ -57,15 +57,18 @@ class ModelRates(NamedTuple):
 
     @property
     def energy_source(self) -> str:
-        """The source of the energy estimate; empty if there is no estimate."""
-        return "" if self.joules is None else self.joules.source
+        """The source of the energy estimate."""
+        return self.joules.source
 
-    def energy_uj(self, input_tokens: int, output_tokens: int, completions: int) -> int:
-        """Returns the energy of a call, or 0 if it is unknown."""
-        if (joules := self.joules) is None:
-            return 0
-        tokens_uj = input_tokens * joules.input_uj + output_tokens * joules.token_uj
-        return completions * joules.call_uj + tokens_uj
+    def energy_uj(
+        self, input_tokens: int, output_tokens: int, completions: int, cached: int | None = None
+    ) -> int:
+        """Returns the energy of a call; the most that it can be if `cached` tokens are unknown."""
+        joules = self.joules
+        if cached is None:
+            cached = input_tokens if joules.cached_uj > joules.input_uj else 0
+        input_uj = (input_tokens - cached) * joules.input_uj + cached * joules.cached_uj
+        return completions * joules.call_uj + input_uj + output_tokens * joules.token_uj
 
 
 class Tariff:
@@ -83,59 +86,43 @@ class Tariff:
     def __init__(self, entries: Mapping[str, TariffEntry], file: str) -> None:
         self._entries = entries
         self._dearest = dearest_names(entries)
+        self._patterns = TariffPatterns(entries)
         self._file = file
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
-    def check(
-        self,
-        terms: ModelRates,
-        model: str,
-        provider: str,
-        requires: tuple[bool, bool],
-        *,
-        writes: bool,
-        address: str = "",
+    def check_price(
+        self, terms: ModelRates, model: str, provider: str, address: str, context: dict[str, str]
     ) -> None:
-        """Checks that a model has the rates needed to enforce a budget's limits.
-
-        The two flags in `requires` demand an energy estimate and a price, respectively.
-        If the provider's `address` is local, the error also suggests metering the server.
+        """Checks that a model and the service tier in `context` have a price, for a dollar limit.
 
         Raises:
-            Refusal: a required rate is missing. The message shows the tariff file line to add.
+            Refusal: a price is missing. The message shows the tariff file line to add.
         """
-        no_energy = requires[0] and terms.joules is None
-        no_cost = requires[1] and terms.prices is None
-        if not (no_energy or no_cost):
-            return
         shown = model[:NAME_LENGTH_MAX].replace("\\", "\\\\").replace('"', '\\"')
-        joules = ENERGY_EXAMPLE if writes else ENERGY_EXAMPLE.replace("output", "input")
-        missing = " or ".join(["price"] * no_cost + ["energy figure"] * no_energy)
-        keys = [MONEY_EXAMPLE] * (terms.prices is None) + [joules] * (terms.joules is None)
-        hint = ""
-        if provider == AZURE and terms.prices is None:
-            keys, hint = ['model = "…"'], ", naming the deployment's model"
-        elif no_energy and not has_ecologits():
-            hint = f"; published estimates come with: {extra_command('models')}"
-        elif no_energy and writes and (near := nearest_energy_rates(shown)) is not None:
-            hint = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
-        if not terms.is_published and (
-            terms.prices not in (None, _LOCAL) or terms.joules is not None
-        ):
-            hint += "; if the model already has a line, add the key to that one"
-        remedy = "Add"
-        can_meter = not (terms.is_published or _is_cloud(model, address))
-        if can_meter and (server := loopback_address(address)):
+        if terms.prices is not None:
+            if tiers := terms.prices.unpriced_tiers(context, datetime.now(UTC)):
+                raise Refusal(
+                    "request",
+                    f'no price is known for the tier {tiers[0][:40]!r} of "{shown}", so the limit '
+                    f"cannot be enforced. Remove the tier from the request, or add its price to "
+                    f'{self._file}: "{shown}" = {{ {MONEY_EXAMPLE} }}',
+                )
+            return
+        keys, hint, remedy = MONEY_EXAMPLE, "", "Add"
+        if provider == AZURE:
+            keys, hint = 'model = "…"', ", naming the deployment's model"
+        if self._matches(model):
+            hint += "; if the model already has a line, add the keys to that one"
+        if not _is_cloud(model, address) and (server := loopback_address(address)):
             remedy = (
                 f"If it runs on this machine, use --model-server {server} (model_servers in a "
                 "fleet file). Otherwise add"
             )
-        if no_cost:
-            hint += "; --fallback-price sets a price for all unlisted models"
         raise Refusal(
             "request",
-            f'no {missing} is known for "{shown}", so the limit cannot be enforced. '
-            f'{remedy} this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{hint}',
+            f'no price is known for "{shown}", so the limit cannot be enforced. {remedy} this line '
+            f'to {self._file}: "{shown}" = {{ {keys} }}{hint}; --fallback-price sets a price for '
+            "all unlisted models",
         )
 
     def _look_up(
@@ -143,27 +130,32 @@ class Tariff:
     ) -> ModelRates:
         is_latest = model.lower().endswith(":latest")
         names = [model, model.rpartition(":")[0] if is_latest else model]
-        alias = next((entry.model for name in names for entry in self._matches(name)), "")
+        patterns = self._patterns.matching(names)
+        alias = next((one.model for name in (*names, *patterns) for one in self._matches(name)), "")
         model = alias or model
-        if _is_local(model, provider, address):
+        if is_local := _is_local(model, provider, address):
             prices, listed_as = _LOCAL, model
         else:
             prices = find_prices(model, address, PROVIDERS[provider].price_id or provider)
             listed_as = model if prices is None else prices.model_id
+        output_max = find_output_max(model) or find_output_max(listed_as)
         terms = ModelRates(
             prices,
-            find_energy_rates(model) or find_energy_rates(listed_as),
+            find_energy_rates(model) or find_energy_rates(listed_as) or default_energy_rates(model),
             None if prices is None else prices.context_window,
-            find_output_max(listed_as),
+            output_max,
             is_user_priced=bool(alias),
             is_published=prices not in (None, _LOCAL),
+            own_output_max=None if is_local else output_max,
+            name=model,
         )
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
             terms = terms._replace(prices=_LOCAL, joules=metered_rates(core_power_mw).joules)
         # More specific entries override less specific ones.
-        for name in reversed([*names, model, listed_as]):
+        patterns += self._patterns.matching([model]) if alias else []
+        for name in reversed([*names, model, listed_as, *patterns]):
             for entry in reversed(self._matches(name)):
-                terms = self._apply(name, entry, terms)
+                terms = self._apply(name, model if name in patterns else name, entry, terms)
         fallback = self._entries.get(FALLBACK_NAME)
         if terms.prices is None and fallback is not None and fallback.input_microusd is not None:
             terms = terms._replace(prices=prices_from_tariff(model.lower(), fallback, {}))
@@ -174,7 +166,8 @@ class Tariff:
         keys = (name, self._dearest.get(name.lower(), name))
         return [self._entries[key] for key in keys if key in self._entries]
 
-    def _apply(self, name: str, entry: TariffEntry, terms: ModelRates) -> ModelRates:
+    def _apply(self, name: str, model: str, entry: TariffEntry, terms: ModelRates) -> ModelRates:
+        """Overrides a model's rates with the entry called `name`."""
         if entry.input_microusd is not None:
             tiers = {
                 tier: found
@@ -186,11 +179,16 @@ class Tariff:
                 # OpenAI has two names for this tier.
                 tiers = {"fast": fast, "priority": fast} | tiers
             terms = terms._replace(
-                prices=prices_from_tariff(name.lower(), entry, tiers), is_user_priced=True
+                prices=prices_from_tariff(model.lower(), entry, tiers), is_user_priced=True
             )
         if entry.input_uj is not None:
             joules = EnergyRates(
-                entry.call_uj, entry.output_uj, entry.source, entry.input_uj, entry.ignores_input
+                entry.call_uj,
+                entry.output_uj,
+                entry.source,
+                entry.input_uj,
+                entry.input_uj if entry.cached_uj is None else entry.cached_uj,
+                entry.ignores_input,
             )
             terms = terms._replace(joules=joules)
         return terms._replace(output_max=entry.output_tokens_max or terms.output_max)

@@ -6,6 +6,7 @@ files and input stored at the provider are bounded separately.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -25,10 +26,15 @@ UNBOUNDED_TOKENS: Final = 2_000_000
 """Placeholder token count for input of unknown size, capped by the model's context window."""
 PROOF_FIELD: Final = "maxwell_proof"
 """The request field that asks for a proof, and the response field that holds it."""
-FORM_FIELDS: Final = ("model", "n", "quality", "size")
+FORM_FIELDS: Final = ("model", "n", "output_format", "quality", "size")
 """The fields of a multipart request that affect its cost."""
 _FIELD_BYTES_MAX: Final = 1_024
 _ATTEMPTS_MAX: Final = 16
+_TEMPLATE_TOKENS: Final = 64
+"""The usual size of a chat template. Claude's instructions for tools need `HIDDEN_TOKENS`."""
+_PROSE_BYTES: Final = b"abcdefghijklmnopqrstuvwxyz "
+_PROSE_BYTES_PER_TOKEN: Final = 3
+_LONG_WORD: Final = re.compile(rb"(?<![\w+/=-])[\w+/=-]{256,}")
 
 
 class Attempt(NamedTuple):
@@ -62,6 +68,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         output_tokens: the client's output token limit.
         output_floor: tokens that the model may generate regardless of any limit.
         thinking_tokens: the client's thinking budget, which is part of the output.
+        is_reasoning_off: whether the request asks for no reasoning.
+        has_unstreamed_output: whether the provider may bill output that is not in the response.
         choices: the number of completions requested.
         attempts: additional passes that may be billed.
         context: settings that affect the price, such as `service_tier`.
@@ -73,7 +81,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         added: optional keys that the gateway added to `body`.
         search: the provider's web search, if the request enables it.
         unbounded: the name of a provider-hosted feature whose cost has no upper bound.
-        is_media: whether the output is an image or speech, which has no published energy estimate.
+        image_model: the model of the provider's image generation tool.
+        is_media: whether the endpoint generates images or speech, or transcribes audio.
         characters: the length of the text, if the model is billed by the character.
         form: the multipart body to forward. If it is set, `body` has only the `FORM_FIELDS`.
     """
@@ -89,6 +98,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     output_tokens: int | None = None
     output_floor: int = 0
     thinking_tokens: int = 0
+    is_reasoning_off: bool = False
+    has_unstreamed_output: bool = False
     choices: int = 1
     attempts: list[Attempt] = []
     context: dict[str, str] = {}
@@ -99,6 +110,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     added: list[str] = []
     search: WebSearch | None = None
     unbounded: str = ""
+    image_model: str = ""
     is_media: bool = False
     characters: int = 0
     form: bytes = b""
@@ -156,11 +168,30 @@ def parse_request(
             if f'"ttl":"{ttl}"'.encode() in text:
                 request.input_kinds += (f"cache_write_{ttl}_mtok",)
     api.inspect(request)
+    request.has_unstreamed_output |= bool(request.attempts)
     if len(request.attempts) > _ATTEMPTS_MAX:
         raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
     if any(len(name) > NAME_LENGTH_MAX for name in request.models):
         raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
     return request
+
+
+def likely_input_tokens(request: ModelRequest) -> int:
+    """Estimates the input, on the high side for natural language, code and data.
+
+    Three lower-case letters or spaces count as a token, and so does every other byte.
+    """
+    if request.is_media:
+        return request.input_tokens
+    text = msgspec.json.encode(request.body)
+    # `input_tokens` does not count base64 images by their length.
+    text = _LONG_WORD.sub(lambda word: word[0] if word[0].islower() else b"", text)
+    prose_bytes = len(text) - len(text.translate(None, _PROSE_BYTES))
+    prose_tokens = -(-prose_bytes // _PROSE_BYTES_PER_TOKEN)
+    tokens = request.input_tokens - prose_bytes + prose_tokens
+    if not (request.is_batch or ("claude" in request.model and b'"tools"' in text)):
+        tokens -= HIDDEN_TOKENS - _TEMPLATE_TOKENS
+    return min(request.input_tokens, max(tokens, prose_tokens))
 
 
 def parse_form_request(

@@ -12,12 +12,18 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from maxwell.gateway.cancellable_call import CancellableCall, can_cancel, close_when_abandoned
+from maxwell.gateway.abandoned_calls import can_cancel, close_when_abandoned, timeout_when_abandoned
+from maxwell.gateway.call_estimate import CallEstimate
 from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.http_helpers import client_headers, read_response, relayed_response
+from maxwell.gateway.http_helpers import (
+    client_headers,
+    read_response,
+    relayed_response,
+    traceparent,
+)
 from maxwell.gateway.job_limits import hold_bytes, is_disconnected, release_bytes
-from maxwell.gateway.json_values import as_object, as_objects, decode
+from maxwell.gateway.json_values import as_object, as_objects, decode, is_too_complex
 from maxwell.gateway.loops.replies import Reply
 from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
@@ -35,6 +41,8 @@ from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
+    from contextlib import AbstractAsyncContextManager
+
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.loops.conversations import Conversation
     from maxwell.gateway.model_rate_lookup import ModelRates
@@ -61,6 +69,7 @@ class Call:
 
     _reserved: Reserved
     _body: OutgoingBody
+    _estimate: CallEstimate
 
     def __init__(
         self,
@@ -84,8 +93,6 @@ class Call:
         self._upstream = upstream
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
-        self._cancellable: CancellableCall | None = None
-        """Set if the provider stops billing a stream that is cancelled."""
         self._is_settled = False
         self._is_sent = True
         """False while no provider can be working on the request."""
@@ -102,6 +109,7 @@ class Call:
             cost_source=terms.cost_source,
             operation=route.api.operation,
             started_unix_ns=time.time_ns(),
+            traceparent=traceparent(request),
         )
         """What is known before the call is settled. The settled record adds the usage."""
         self._started_ns = time.monotonic_ns()
@@ -132,9 +140,12 @@ class Call:
             # The request never reached the provider.
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
-        except TimeoutError as error:
-            raise Refusal("silent", f"timed out waiting for a response from {address}") from error
-        except aiohttp.ClientError as error:
+        except (aiohttp.ClientError, TimeoutError) as error:
+            if self._is_sent and self._has_stopped(error):
+                await self._settle_broken(StreamState())
+            if isinstance(error, TimeoutError):
+                text = f"timed out waiting for a response from {address}"
+                raise Refusal("silent", text) from error
             text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
             raise Refusal("unreachable", text) from error
         finally:
@@ -147,14 +158,20 @@ class Call:
         while True:
             self._is_sent = False
             data = await self._body.encode()
+            self._estimate = CallEstimate(
+                self._api,
+                self._parsed,
+                self._upstream,
+                self._reserver,
+                self._reserved.bound,
+                self._body.limit,
+            )
             self._is_sent = True
-            if can_cancel(self._upstream, self._parsed):
-                self._cancellable = CancellableCall(
-                    self._api, self._parsed, self._upstream, self._reserver
+            async with self._timeout():
+                reply = await self._upstream.send(
+                    self._request, self._path, data, is_extra=self._is_probe, is_paid=True
                 )
-            async with await self._upstream.send(
-                self._request, self._path, data, is_extra=self._is_probe
-            ) as reply:
+            async with reply:
                 self._record = replace(self._record, status=reply.status)
                 if reply.status == 200:
                     self._body.accept()
@@ -162,35 +179,60 @@ class Call:
                         return await self._stream(reply)
                     if self._api.returns_audio:
                         return await self._relay_audio(reply)
-                body = await read_response(reply)
-                self._is_sent = reply.status < 300
-                if not await self._body.adjust(reply.status, body):
+                self._is_sent = reply.status < 300 or self._estimate.is_billed_status(reply.status)
+                body = await self._read(reply)
+                if not await self._body.adjust(reply.status, reply.headers, body):
                     return await self._respond(reply, body)
+
+    def _has_stopped(self, error: Exception) -> bool:
+        """Returns whether an error shows that the provider no longer works on the call."""
+        if isinstance(error, TimeoutError) and is_disconnected(self._request):
+            return self._estimate.output.is_visible  # The job has chosen not to wait.
+        return not isinstance(error, aiohttp.ClientResponseError)  # Its headers were unreadable.
+
+    def _timeout(self) -> AbstractAsyncContextManager[None]:
+        timeout_s, silent_s = self._upstream.read_timeout_s, self._estimate.output.silent_s
+        return timeout_when_abandoned(self._request, timeout_s, silent_s)
+
+    async def _read(self, reply: aiohttp.ClientResponse) -> bytes:
+        try:
+            async with self._timeout():
+                return await read_response(reply)
+        finally:
+            if reply.status < 300:
+                self._estimate.output.on_body(reply.content_length or reply.content.total_bytes)
 
     async def _on_response_complete(self) -> None:
         """Lets a meter take its last reading before the call is settled."""
 
     async def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
         await self._on_response_complete()
-        if reply.status < 300:
+        state = StreamState()
+        if reply.status < 300 or b'"usage' in body:
             state = await offload_if_large(body, lambda: self._condense(self._read_body(body)))
-            self._settle_reported(state, len(body))
-        else:
+        state.failed |= reply.status >= 300
+        if self._is_sent:
+            await self._settle_ended(state)
+        elif not (state.usage and self._settle_reported(state)):
             self._settle_unbilled()
-            if reply.status < 400:
-                location = reply.headers.get("location", "an unspecified location")[:200]
-                raise Refusal("unreachable", f"{self._upstream.address} redirects to {location}")
-        return relayed_response(reply, body)
+        redactor = self._upstream.redactor
+        if 300 <= reply.status < 400:
+            location = redactor.text(reply.headers.get("location", "an unspecified location"))
+            raise Refusal("unreachable", f"{self._upstream.address} redirects to {location[:200]}")
+        return relayed_response(reply, body, redactor)
 
     def _read_body(self, body: bytes) -> StreamState:
         value = decode(body)
         payload = as_object(value)
-        is_failed = bool(payload.get("error"))
-        state = StreamState(payload, finished=True, complete=True, failed=is_failed)
+        # Without a length, a body that the provider has broken off is just invalid JSON.
+        is_cut = value is None and not (self._parsed.is_media or is_too_complex(body))
+        state = StreamState(payload, finished=True, complete=True, failed=is_cut)
+        state.read_error(payload)
         state.reply.read(payload)
         if not payload:
             # Without `alt=sse`, Gemini streams one JSON array.
             for event in as_objects(value):
+                state.read_error(event)
                 self._api.read_event(state, event)
                 state.reply.read(event)
         return state
@@ -213,55 +255,66 @@ class Call:
 
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
-        response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
-        events = splitter_for(reply.content_type)
+        client = self._client = self._open_client(reply)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
-        client = self._client = ClientStream(self._request, response)
+        self._estimate.output.on_stream()
         canceller = None
-        if self._cancellable is not None:
+        if can_cancel(self._upstream, self._parsed):
             canceller = asyncio.create_task(close_when_abandoned(self._request, reply, watch))
         try:
-            await client.open()
-            async for chunk in reply.content.iter_any():
-                forwarded = await self._process_chunk(chunk, events, watch)
-                if watch.state.complete:
-                    await self._on_response_complete()
-                    self._settle_reported(watch.state, reply.content.total_bytes)
-                await client.write(forwarded)
-                if client.disconnected_s > DRAIN_TIMEOUT_S:
-                    break
-            else:
-                await client.write(await self._process_event(events.rest(), watch))
-                await self._on_response_complete()
-        except (aiohttp.ClientError, TimeoutError, TooLong, Refusal):
-            was_abandoned = is_disconnected(self._request)
-            client.abort()
-            if was_abandoned:
+            async with self._timeout():
+                await self._relay_events(reply, client, watch)
+        except (aiohttp.ClientError, TimeoutError) as error:
+            if canceller is not None and is_disconnected(self._request):
                 await self._settle_cancelled(watch.state, may_count=True)
-        except asyncio.CancelledError:
-            await self._settle_cancelled(watch.state, may_count=False)  # The job has ended.
+            if self._has_stopped(error):
+                await self._settle_broken(watch.state)
+            client.abort()
+        except (TooLong, Refusal):
+            client.abort()
+        except asyncio.CancelledError:  # The job has ended.
+            if watch.state.failed:
+                await self._settle_broken(watch.state, may_count=False)
+            elif canceller is not None:
+                await self._settle_cancelled(watch.state, may_count=False)
             raise
         finally:
             if canceller is not None:
                 canceller.cancel()
-            self._settle_reported(watch.state, reply.content.total_bytes)
+            if not self._settle_reported(watch.state):
+                self._settle_unknown(failed=watch.state.failed)
         await client.close()
-        return response
+        return client.response
 
-    async def _settle_cancelled(self, state: StreamState, *, may_count: bool) -> None:
-        """Charges an estimate for a stream that was closed early, if the provider stops billing."""
-        if self._cancellable is None or self._is_settled or state.finished or state.failed:
-            return
-        bound, limit = self._reserved.bound, self._body.limit
-        await self._cancellable.charge(
-            state, self._record, bound, limit, self._settle, may_count=may_count
-        )
+    async def _relay_events(
+        self, reply: aiohttp.ClientResponse, client: ClientStream, watch: UsageTracker
+    ) -> None:
+        events = splitter_for(reply.content_type)
+        await client.open()
+        async for chunk in reply.content.iter_any():
+            forwarded = await self._process_chunk(chunk, events, watch)
+            if watch.state.complete:
+                await self._on_response_complete()
+                await self._settle_ended(watch.state)
+            started_at = time.monotonic()
+            try:
+                await client.write(forwarded)
+            finally:
+                self._estimate.output.blocked_s += time.monotonic() - started_at
+            if client.disconnected_s > DRAIN_TIMEOUT_S:
+                return
+        await client.write(await self._process_event(events.rest(), watch))
+        await self._on_response_complete()
+        await self._settle_ended(watch.state)
+
+    def _open_client(self, reply: aiohttp.ClientResponse) -> ClientStream:
+        headers = client_headers(reply, self._upstream.redactor)
+        return ClientStream(self._request, web.StreamResponse(status=reply.status, headers=headers))
 
     async def _relay_audio(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
-        self._settle_reported(StreamState(finished=True), 0)
-        response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
-        client = ClientStream(self._request, response)
+        await self._settle_ended(StreamState(finished=True))
+        client = self._open_client(reply)
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
@@ -271,7 +324,7 @@ class Call:
         except (aiohttp.ClientError, TimeoutError):
             client.abort()
         await client.close()
-        return response
+        return client.response
 
     async def _process_chunk(self, chunk: bytes, events: Splitter, watch: UsageTracker) -> bytes:
         """Returns the bytes to forward.
@@ -290,19 +343,45 @@ class Call:
         return b"".join(forwarded)
 
     async def _process_event(self, event: bytes, watch: UsageTracker) -> bytes:
-        if self._cancellable is not None:
-            self._cancellable.output.add(event)
-        if not is_large(event):
-            return watch.process_event(event)
-        forwarded, watch.state = await offload(
-            lambda: (watch.process_event(event), self._condense(watch.state))
-        )
-        return forwarded
+        if is_large(event):
+            forwarded, watch.state = await offload(
+                lambda: (watch.process_event(event), self._condense(watch.state))
+            )
+        else:
+            forwarded = watch.process_event(event)
+        if not watch.state.failed:
+            self._estimate.output.add(event)
+        return self._upstream.redactor.body(forwarded, is_error=watch.state.failed)
 
-    def _settle_reported(self, state: StreamState, received_bytes: int) -> None:
-        """Charges the provider-reported usage if it is final, or else the worst-case cost."""
-        if self._is_settled:
+    async def _settle_ended(self, state: StreamState) -> None:
+        """Settles a call whose response the provider has ended without a transport error."""
+        if state.failed or not state.finished:
+            await self._settle_broken(state)
+        elif not self._settle_reported(state):
+            self._settle_unknown(failed=False)
+
+    async def _settle_broken(self, state: StreamState, *, may_count: bool = True) -> None:
+        """Settles a call that the provider has failed, and so no longer works on."""
+        if self._settle_reported(state):
             return
+        if self._estimate.is_refusal(state):
+            self._settle_unbilled()
+        else:
+            await self._estimate.charge(
+                state, self._record, self._settle, is_cancelled=False, may_count=may_count
+            )
+
+    async def _settle_cancelled(self, state: StreamState, *, may_count: bool) -> None:
+        """Charges an estimate for a stream that the gateway has closed before its end."""
+        if not (self._is_settled or state.finished or state.failed):
+            await self._estimate.charge(
+                state, self._record, self._settle, is_cancelled=True, may_count=may_count
+            )
+
+    def _settle_reported(self, state: StreamState) -> bool:
+        """Charges the reported usage if it is final. Returns whether the call is now settled."""
+        if self._is_settled:
+            return True
         self._reply = state.reply
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
@@ -318,18 +397,13 @@ class Call:
                 # A probe of a model without a price must not appear to be free.
                 if record.cost_source or not self._is_probe:
                     self._settle(replace(record, failed=state.failed, truncated=truncated))
-                    return
-        # The provider stops generating after an error, so the bytes received bound the output.
-        output_count = state.unreported_bytes or received_bytes
-        self._settle_unknown(failed=state.failed, written=output_count if state.failed else None)
+        return self._is_settled
 
-    def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
-        """Charges the maximum possible cost of a forwarded request whose usage is unknown."""
+    def _settle_unknown(self, *, failed: bool) -> None:
+        """Charges the maximum cost of a request that the provider may have run to its end."""
         self._upstream.history.forget(self._parsed.conversation)
-        if self._parsed.search is not None:
-            written = None  # A short response may still follow many searches.
-        bounds = (self._body.limit or self._parsed.output_tokens, written)
-        used = self._reserved.bound.amount(min((n for n in bounds if n is not None), default=0))
+        bound = self._reserved.bound
+        used = bound.amount(self._body.limit or self._parsed.output_tokens or 0)
         self._settle(replace(self._record, used=used, counted=False, failed=failed))
 
     def _settle_unbilled(self) -> None:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from decimal import Decimal
+from math import prod
 from typing import TYPE_CHECKING, Final, cast
 
 from genai_prices import Usage
 from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice, PriceVariant, TieredPrices
+
+from maxwell.gateway.surcharges import TIER_SETTINGS, is_standard, tier_factor
+from maxwell.records.model_bill import omission_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -16,6 +20,7 @@ if TYPE_CHECKING:
 
 AUDIO_TOKENS_PER_S: Final = 20
 """The most tokens in a second of audio. A price by the hour is reserved at this rate."""
+_ONE: Final = Decimal(1)
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
 _LONG_CACHE_WRITE_FACTOR: Final = 2
@@ -38,6 +43,9 @@ class Prices:
         source: the origin of the prices, shown on the bill.
         caches_implicitly: whether a request may incur cache writes without opting in.
         search_microusd: the fee for a web search, if it overrides the published one.
+        seller: the provider of published prices, whose unlisted tiers have a surcharge. A price
+            from the tariff file applies to every tier that the file does not list.
+        regional_factor: the price at the provider's address, relative to the list price.
     """
 
     def __init__(
@@ -47,7 +55,11 @@ class Prices:
         *,
         caches_implicitly: bool = True,
         search_microusd: int | None = None,
+        seller: str = "",
+        regional_factor: Decimal = _ONE,
     ) -> None:
+        self._seller = seller
+        self._regional_factor = regional_factor
         self._search_microusd = search_microusd
         self._model = model
         self._caches_implicitly = caches_implicitly
@@ -78,7 +90,33 @@ class Prices:
                 for kind in ("cache_write_12h_mtok", "cache_write_mtok")
             )
             cost += long_writes * (long - short)
-        return cost * _geo_factor(context)
+        factor = self._tier_factor(context, at)
+        if factor < 1:  # Gemini's discount does not apply to cache reads.
+            cached_rate = self._rate(listed, "cache_read_mtok", counts["input_tokens"])
+            cost += counts["cache_read_tokens"] * cached_rate * (1 / factor - 1)
+        return cost * factor * self._location_factor(context)
+
+    def lists(self, setting: str, tier: str, at: datetime) -> bool:
+        """Returns whether the price list has an entry for a service tier or speed."""
+        return any(
+            variant.when.get(setting) == tier
+            and (variant.constraint is None or variant.constraint.active(at))
+            for variant in self._model.price_variants or ()
+        )
+
+    def unpriced_tiers(self, context: Mapping[str, str], at: datetime) -> list[str]:
+        """Returns the service tier and speed in `context` whose price has no known bound."""
+        return [tier for tier, factor in self._unlisted_tiers(context, at) if factor is None]
+
+    def labels(self, context: Mapping[str, str], at: datetime) -> list[str]:
+        """Returns the bill's notes on how a cost differs from the list price."""
+        regional = [f"regional endpoint at {self._regional_factor} × list price"]
+        return regional * (self._regional_factor != 1) + [
+            omission_label(f"any surcharge for the tier {tier[:40]!r}")
+            if factor is None
+            else f"{tier} tier at an upper bound of {factor} × list price"
+            for tier, factor in self._unlisted_tiers(context, at)
+        ]
 
     def search_microusd(self, at: datetime, *, is_preview: bool) -> Decimal:
         """Returns the fee for one web search."""
@@ -111,8 +149,26 @@ class Prices:
             for names in ((*kinds[0], "cache_read_mtok"), kinds[1])
         )
         fee = self._rate(listed, "requests_kcount", input_tokens) * 1_000
-        factor = _geo_factor(context)
+        factor = self._tier_factor(context, at) * self._location_factor(context)
         return (read * input_tokens + fee) * factor, written * factor
+
+    def _unlisted_tiers(
+        self, context: Mapping[str, str], at: datetime
+    ) -> list[tuple[str, Decimal | None]]:
+        """Returns each tier in `context` that has no listed price, with its price factor."""
+        tiers = ((setting, context.get(setting, "")) for setting in TIER_SETTINGS)
+        return [
+            (tier, tier_factor(self._seller, setting, tier))
+            for setting, tier in tiers
+            if self._seller and not (is_standard(tier) or self.lists(setting, tier, at))
+        ]
+
+    def _tier_factor(self, context: Mapping[str, str], at: datetime) -> Decimal:
+        return prod((factor or _ONE for _, factor in self._unlisted_tiers(context, at)), start=_ONE)
+
+    def _location_factor(self, context: Mapping[str, str]) -> Decimal:
+        is_us = context.get("inference_geo", "").lower() == "us"
+        return self._regional_factor * (_US_INFERENCE_FACTOR if is_us else 1)
 
     def _rate(self, listed: ModelPrice, kind: str, input_tokens: int) -> Decimal:
         """Returns USD per million tokens, which equals micro-dollars per token."""
@@ -137,7 +193,7 @@ def prices_from_tariff(name: str, entry: TariffEntry, tiers: Mapping[str, Tariff
     variants = [
         PriceVariant({setting: tier}, _model_price(prices))
         for tier, prices in tiers.items()
-        for setting in ("service_tier", "speed")
+        for setting in TIER_SETTINGS
     ]
     model = ModelInfo(name, ClauseEquals(name), prices=_model_price(entry), price_variants=variants)
     is_implicit = entry.cache_write_microusd is not None or "gpt-" in name
@@ -161,7 +217,3 @@ def _model_price(entry: TariffEntry) -> ModelPrice:
         cache_write_mtok=usd(entry.cache_write_microusd, base * _CACHE_WRITE_FACTOR),
         cache_write_1h_mtok=usd(entry.cache_write_long_microusd, base * _LONG_CACHE_WRITE_FACTOR),
     )
-
-
-def _geo_factor(context: Mapping[str, str]) -> Decimal | int:
-    return _US_INFERENCE_FACTOR if context.get("inference_geo", "").lower() == "us" else 1

@@ -14,7 +14,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import has_concurrent_request
 from maxwell.gateway.json_values import as_list
 from maxwell.gateway.large_requests import with_body
-from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
+from maxwell.gateway.model_request import HIDDEN_TOKENS, likely_input_tokens, parse_request
 from maxwell.gateway.token_count_cache import prefix_digests
 from maxwell.records.energy_cost_pair import Amount
 
@@ -37,8 +37,6 @@ _INPUT_SHARE_DIVISOR: Final = 5
 """If the input estimate exceeds a fifth of the funds, count its tokens before limiting output."""
 _COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
 """The provider is not asked to count the tokens of a request under 1 kB."""
-_SHARE_TOKENS_MIN: Final = 1_024
-"""A concurrent call waits for this much output, or for 1.5 times the longest response so far."""
 _MARGIN_TOKENS: Final = 64
 _MARGIN_PERCENT: Final = 2
 """Safety margin on token counts, which providers describe as estimates."""
@@ -95,6 +93,7 @@ class Reserver:
             upstream.history.get(name) or assumed for name, assumed in parsed.references
         )
         self._input_tokens = parsed.input_tokens + self._stored_tokens
+        self._is_counted = False
         self._digests: list[tuple[str, int]] = []
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
@@ -139,11 +138,22 @@ class Reserver:
             return Reserved(granted.id, bound, limit)
         raise Refusal("purse", reason)
 
-    async def tightest_bound(self) -> CostBound:
-        """Returns the cost bound after counting the input, if that is possible."""
-        if self._input_tokens > _COUNT_FROM_TOKENS:
+    async def likely_bound(self) -> CostBound:
+        """Returns the cost of the input that the request's text suggests, which is no bound."""
+        tokens = await self._recall_input(is_bound=False)
+        if tokens is None:
+            tokens = await with_body(self._parsed, likely_input_tokens) + self._stored_tokens
+        tokens = self._input_tokens if self._is_counted else min(tokens, self._input_tokens)
+        return self._bound(self._account_default(), tokens)
+
+    async def counted_bound(self, *, is_bound: bool) -> CostBound | None:
+        """Returns the cost bound after the provider has counted the input.
+
+        If it cannot, `is_bound` selects the tightest other bound instead of None.
+        """
+        if self._input_tokens > _COUNT_FROM_TOKENS and not self._is_counted:
             await self._tighten_input()
-        return self._bound(self._account_default())
+        return self._bound(self._account_default()) if is_bound or self._is_counted else None
 
     def _takes_share(self) -> bool:
         """Returns whether the call shares the funds with concurrent calls."""
@@ -152,12 +162,14 @@ class Reserver:
 
     def _useful(self, bound: CostBound, shortest: int) -> Amount:
         """Returns the cost bound with room for a response of the usual length."""
-        expected = self._upstream.facts(self._parsed.model).longest_output * 3 // 2
-        tokens = max(shortest, expected, self._parsed.thinking_tokens + _SHARE_TOKENS_MIN)
+        facts = self._upstream.facts(self._parsed.model)
+        tokens = max(shortest, facts.usual_output(self._parsed.thinking_tokens))
         return bound.amount(min(tokens, bound.longest))
 
     async def _tighten_input(self) -> None:
-        tighter = await self._count_input() or await self._recall_input()
+        counted = await self._count_input()
+        self._is_counted = counted is not None
+        tighter = counted or await self._recall_input(is_bound=True)
         self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
 
     async def _offers(self) -> AsyncIterator[_Offer]:
@@ -190,16 +202,17 @@ class Reserver:
         is_discounted = is_tier and bound.amount(1) != self._bound(None).amount(1)
         return _Offer(bound, bound.shortest, mode, value if value and is_discounted else "")
 
-    def _bound(self, value: str | None) -> CostBound:
+    def _bound(self, value: str | None, tokens: int | None = None) -> CostBound:
         """Returns the call's cost bound, assuming `value` for a pricing setting that it omits.
 
         An example of such a setting is `service_tier`. None assumes the most expensive value.
+        `tokens` replaces the bound on the input.
         """
         parsed, setting = self._parsed, self._parsed.open_setting
         values = [value or self._account_default() or ""]
         if value is None:
-            values += _PREMIUM_DEFAULTS.get(setting, ())
-        tokens, has_limit = self._input_tokens, self._api.has_limit
+            values += filter(self._is_offered, _PREMIUM_DEFAULTS.get(setting, ()))
+        tokens, has_limit = tokens or self._input_tokens, self._api.has_limit
         key = (tokens, *values)
         if key not in self._bounds:
             contexts = [parsed.context | {setting: name} for name in values]
@@ -207,6 +220,14 @@ class Reserver:
                 parsed, self._terms_of, tokens, contexts, self.at, has_limit=has_limit
             )
         return self._bounds[key]
+
+    def _is_offered(self, value: str) -> bool:
+        """Returns whether an account could default to a value of the request's open setting."""
+        setting = self._parsed.open_setting
+        prices = (self._terms_of(model).prices for model in self._parsed.models)
+        return setting != "service_tier" or any(
+            one is not None and one.lists(setting, value, self.at) for one in prices
+        )
 
     async def _count_input(self) -> int | None:
         """Returns an upper bound on input tokens from the provider's token-count endpoint."""
@@ -224,16 +245,18 @@ class Reserver:
         count = self._api.count_request(parsed)
         return None if count is None else (count[0], msgspec.json.encode(count[1]))
 
-    async def _recall_input(self) -> int | None:
-        """Bounds the input tokens by adding the new messages to an earlier turn's cached count."""
+    async def _recall_input(self, *, is_bound: bool) -> int | None:
+        """Adds the new messages, bounded or estimated, to an earlier turn's cached count."""
         for digest, covered in self._digests:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):
-                    new = await with_body(self._parsed, partial(self._tokens_after, covered))
-                    return known + new - HIDDEN_TOKENS + _MARGIN_TOKENS + self._stored_tokens
+                    count = partial(self._tokens_after, covered, is_bound=is_bound)
+                    return known + await with_body(self._parsed, count) + self._stored_tokens
         return None
 
-    def _tokens_after(self, covered: int, parsed: ModelRequest) -> int:
+    def _tokens_after(self, covered: int, parsed: ModelRequest, *, is_bound: bool) -> int:
         key = self._api.history_key
         data = msgspec.json.encode({key: as_list(parsed.body[key])[covered:]})
-        return parse_request(self._api, data, parsed.model).input_tokens
+        new = parse_request(self._api, data, parsed.model)
+        bound = new.input_tokens - HIDDEN_TOKENS + _MARGIN_TOKENS
+        return bound if is_bound else likely_input_tokens(new)

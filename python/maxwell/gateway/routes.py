@@ -18,13 +18,15 @@ RESPONSES: Final = openai.Responses()
 EMBEDDINGS: Final = openai.Embeddings()
 MESSAGES: Final = anthropic.Messages()
 SERVED: Final = (
-    "it serves chat endpoints such as /chat/completions, embeddings, images, speech "
-    "and free endpoints (`maxwell docs model-gateway`)"
+    "it serves chat endpoints such as /chat/completions, embeddings, images, speech and free "
+    "endpoints; `maxwell docs model-gateway` lists them, and the unsupported ones"
 )
 
 _ID: Final = r"[\w.:@-]+"
 _MODEL: Final = r"/(?:models|tunedModels)/(?P<model>[\w.@-]+)"
 _BEDROCK_MODEL: Final = r"/model/(?P<model>[\w.:/-]{1,2048})"
+_TOKENIZER: Final = "/tokenize|/detokenize|/tokenize-text"
+"""vLLM and llama.cpp serve the first two beside `/v1`, and xAI the third below it."""
 _PREFIXES: Final = {
     OPENAI: rf"(?:/openai)?(?:/v1)?(?:/deployments/(?P<model>{_ID}))?",
     ANTHROPIC: "/v1",
@@ -36,6 +38,7 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
     # Methods, path after the prefix, and adapter; free endpoints have no adapter.
     OPENAI: [
         ("POST", "/chat/completions", CHAT),
+        ("POST", "/completions", openai.Completions()),
         ("POST", "/responses", RESPONSES),
         ("POST", "/responses/compact", openai.Compaction()),
         ("POST", "/embeddings", EMBEDDINGS),
@@ -43,6 +46,7 @@ _ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
         ("POST", "/audio/transcriptions|/audio/translations", openai_media.Transcription()),
         ("POST", "/audio/speech", openai_media.Speech()),
         ("POST", "/responses/input_tokens|/moderations|/conversations|/files", None),
+        ("POST", _TOKENIZER, None),
         ("GET", rf"/models(?:/{_ID}){{0,2}}|/responses/{_ID}/input_items", None),
         ("GET|DELETE", rf"/responses/{_ID}", None),
         ("GET|POST|DELETE", rf"/conversations/{_ID}(?:/items(?:/{_ID})?)?", None),
@@ -105,6 +109,7 @@ class Route(NamedTuple):
         model: the model or deployment, if the path includes it.
         api: the adapter, if the endpoint is billed.
         is_free: whether the request is forwarded without a reservation.
+        is_unversioned: whether the client removed `/v1` from the base URL, for such an endpoint.
     """
 
     provider: str
@@ -115,6 +120,7 @@ class Route(NamedTuple):
     model: str | None = None
     api: ApiAdapter | None = None
     is_free: bool = False
+    is_unversioned: bool = False
 
 
 def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
@@ -129,6 +135,8 @@ def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
     if not name or ".." in segments or "." in segments:
         return Route("", OPENAI, key, path)
     spec = PROVIDERS[name]
+    if spec.mount and method == "POST" and re.fullmatch(_TOKENIZER, path):
+        return Route(name, OPENAI, key, path, is_free=True, is_unversioned=True)
     path = path.removeprefix(spec.mount)
     for suffix in spec.addresses.values():
         # Clients disagree on whether a base URL includes the version, so it may appear twice.

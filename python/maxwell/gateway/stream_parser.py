@@ -122,8 +122,7 @@ class UsageTracker:
             if b"[DONE]" in event[:16]:
                 self.state.finished = self.state.complete = True
             return event
-        is_error = bool(data.get("error")) or data.get("type") == "error"
-        self.state.failed |= is_error
+        is_error = self.state.read_error(data)
         self._api.read_event(self.state, data)
         self.state.reply.read(data)
         if not self._hides or is_error or "usage" not in data:

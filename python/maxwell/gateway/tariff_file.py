@@ -35,13 +35,12 @@ _PRICE_KEYS: Final = (
     "output",
     "web_search",
 )
+_ENERGY_KEYS: Final = ("input_energy", "cached_input_energy", "output_energy", "call_energy")
 _KEYS: Final = (
     *_PRICE_KEYS,
     "model",
     "output_tokens_max",
-    "input_energy",
-    "output_energy",
-    "call_energy",
+    *_ENERGY_KEYS,
     "source",
 )
 MONEY_EXAMPLE: Final = 'input = "… USD", output = "… USD"'
@@ -128,6 +127,8 @@ def _doubts(models: Mapping[str, TariffEntry], source: Source) -> Iterator[tuple
                 yield name, f"{both(fast)} give one tier two prices; each applies to its own name"
         if name != name.strip():
             yield name, "has no effect: remove the spaces around the name"
+        elif "?" in name:
+            yield name, "has no effect: the only wildcard is *"
         elif model and not entry.model and (reason := _tier_mistake(name, priced)):
             yield name, f'has no effect {reason} (if it is a model, add model = "{name[:80]}")'
 
@@ -187,10 +188,9 @@ def _read_model(
         return None
 
     prices = {key: money(key) for key in _PRICE_KEYS}
-    energies = {
-        key: table.energy_uj(key, default=None)
-        for key in ("input_energy", "output_energy", "call_energy")
-    }
+    energies = {key: table.energy_uj(key, default=None) for key in _ENERGY_KEYS}
+    if table.has("cached_input_energy"):
+        table.required("input_energy", example='"0.2 J"')
     for key in ("input", "output"):
         if any(map(table.has, prices)):
             table.required(key, example='"0 USD"')
@@ -210,6 +210,7 @@ def _read_model(
         web_search_microusd=prices["web_search"],
         output_microusd=prices["output"] or 0,
         input_uj=(energies["input_energy"] or 0) if has_energy else None,
+        cached_uj=energies["cached_input_energy"],
         ignores_input=table.has("output_energy") and not table.has("input_energy"),
         output_uj=energies["output_energy"] or 0,
         call_uj=energies["call_energy"] or 0,

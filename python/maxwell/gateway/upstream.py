@@ -17,6 +17,7 @@ from maxwell.gateway import aws_signing
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import find_proxy, read_response, upstream_headers
 from maxwell.gateway.json_values import as_count, as_object, decode
+from maxwell.gateway.key_redaction import KeyRedactor
 from maxwell.gateway.offload import is_large
 from maxwell.gateway.providers import AZURE, BEDROCK, OPENAI, OPENROUTER, PROVIDERS
 from maxwell.gateway.published_rates import most_expensive_model
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.upstream_pool import UpstreamPool
 
 _MODELS_MAX: Final = 1_000
+_COST_HOSTS: Final = ("openrouter.ai", "api.x.ai")
+_USUAL_OUTPUT_TOKENS_MIN: Final = 1_024
 _COUNT_TIMEOUT_S: Final = 30.0
 _COUNT_KEYS: Final = ("input_tokens", "totalTokens", "inputTokens")
 _INLINE_BYTES_MAX: Final = 1 << 20
@@ -47,6 +50,7 @@ class ModelFacts(msgspec.Struct):
         deployed: the model behind an Azure deployment.
         is_probed: whether the deployment has been probed for its model.
         output_max: the highest output token limit that the provider accepts.
+        added_max: the highest limit to add to a request, given the account's tokens per minute.
         chat_keys: the output limit parameter names that the provider accepted.
         defaults: the account's default pricing settings; empty if responses do not report one.
         longest_output: the most output tokens of any response.
@@ -55,9 +59,14 @@ class ModelFacts(msgspec.Struct):
     deployed: str = ""
     is_probed: bool = False
     output_max: int | None = None
+    added_max: int | None = None
     chat_keys: tuple[str, ...] = ()
     defaults: dict[str, str] = {}
     longest_output: int = 0
+
+    def usual_output(self, thinking_tokens: int) -> int:
+        """Returns an output token limit that is unlikely to cut the next response short."""
+        return max(self.longest_output * 3 // 2, thinking_tokens + _USUAL_OUTPUT_TOKENS_MIN)
 
 
 class Upstream:
@@ -69,7 +78,7 @@ class Upstream:
         history: sizes of earlier requests and of stored input.
         has_deployments: whether requests name deployments instead of models.
         stops_billing: whether closing a stream stops its generation and its billing.
-        reports_cost: whether `usage.cost` in a response is the charge in USD.
+        reports_cost: whether the cost in a response's usage is the charge in USD.
         core_power_mw: the power of a busy core if the provider is a metered model server.
     """
 
@@ -86,9 +95,11 @@ class Upstream:
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
         self.stops_billing = False
+        self.read_timeout_s = pool.read_timeout_s
+        self.redactor = KeyRedactor(provider)
         self.history = TokenHistory()
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
-        self.reports_cost = name == OPENROUTER or self._host == "openrouter.ai"
+        self.reports_cost = name in {OPENROUTER, "xai"} or self._host in _COST_HOSTS
 
     def facts(self, model: str) -> ModelFacts:
         """Returns a model's mutable cache entry, creating it if needed."""
@@ -111,8 +122,10 @@ class Upstream:
         facts, terms = self.facts(model), self.listed(model)
         if facts.deployed:
             deployed = self.listed(facts.deployed)
-            terms = deployed._replace(joules=terms.joules or deployed.joules)
-        return terms._replace(output_max=facts.output_max or terms.output_max)
+            terms = deployed if terms.joules.is_default else deployed._replace(joules=terms.joules)
+        if facts.output_max:
+            terms = terms._replace(output_max=facts.output_max, own_output_max=facts.output_max)
+        return terms
 
     def chat_keys(self, model: str) -> list[tuple[str, ...]]:
         """Returns candidate parameter names for a chat output token limit, in retry order."""
@@ -132,11 +145,21 @@ class Upstream:
             aws_signing.destination(self._provider, request.headers)
 
     async def send(
-        self, request: web.BaseRequest, path: str, data: bytes | None, *, is_extra: bool = False
+        self,
+        request: web.BaseRequest,
+        path: str,
+        data: bytes | None,
+        *,
+        is_extra: bool = False,
+        is_paid: bool = False,
+        is_unversioned: bool = False,
     ) -> aiohttp.ClientResponse:
         """Sends `data` with the client's method, headers and query, and the real credentials.
 
-        `is_extra` marks a request that the gateway makes in addition to the client's.
+        Args:
+            is_extra: whether the gateway makes the request in addition to the client's.
+            is_paid: whether the caller enforces `read_timeout_s`, so that a longer one applies.
+            is_unversioned: whether the path is outside the base URL's `/v1`.
         """
         headers = upstream_headers(
             request.headers,
@@ -147,7 +170,8 @@ class Upstream:
         if is_extra:
             headers.popall("Idempotency-Key", None)
             dropped.add("alt")
-        url: str | URL = self.address + path.removeprefix(self._provider.replaced_prefix)
+        base = self.address.removesuffix("/v1") if is_unversioned else self.address
+        url: str | URL = base + path.removeprefix(self._provider.replaced_prefix)
         params = [(name, value) for name, value in request.query.items() if name not in dropped]
         if self.name == BEDROCK:
             address, region = aws_signing.destination(self._provider, request.headers)
@@ -165,6 +189,7 @@ class Upstream:
             headers=headers,
             proxy=self._proxy,
             allow_redirects=False,
+            timeout=self._pool.timeout(is_paid=is_paid),
         )
 
     async def count_tokens(self, request: web.BaseRequest, path: str, body: bytes) -> int | None:

@@ -18,6 +18,8 @@ _KEEPALIVE_S: Final = 4.0
 """Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
 with the close has unknown usage.
 """
+_WAITING_FACTOR: Final = 6
+"""While its client waits, a paid call's provider may be silent for this many read timeouts."""
 
 
 class UpstreamPool:
@@ -29,23 +31,26 @@ class UpstreamPool:
 
     def __init__(self, setup: Setup, tls: Callable[[], ssl.SSLContext]) -> None:
         self._setup = setup
+        self.read_timeout_s = setup.read_timeout_s
         self._tls = tls
         self._session: aiohttp.ClientSession | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._closing: asyncio.Task[None] | None = None
 
+    def timeout(self, *, is_paid: bool) -> aiohttp.ClientTimeout:
+        """Returns the timeouts of one request."""
+        read_s = self.read_timeout_s * (_WAITING_FACTOR if is_paid else 1)
+        return aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=read_s)
+
     def session(self) -> aiohttp.ClientSession:
         """Returns the session, which stays open until after `on_idle`."""
         if self._session is None:
-            timeout = aiohttp.ClientTimeout(
-                total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=self._setup.read_timeout_s
-            )
             # Loading the system's certificates is slow, and local model servers need none.
             addresses = (one.address.lower() for one in self._setup.providers.values())
             tls = self._tls() if any(url.startswith("https:") for url in addresses) else True
             connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=tls)
             self._session = aiohttp.ClientSession(
-                connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
+                connector=connector, cookie_jar=aiohttp.DummyCookieJar()
             )
         return self._session
 

@@ -41,6 +41,8 @@ class CallSpan(NamedTuple):
     start_unix_ns: int
     end_unix_ns: int
     attributes: dict[str, Value]
+    parent_id: int = 0
+    """The caller's span, if it sent a `traceparent`."""
 
 
 def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
@@ -77,9 +79,13 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
         "maxwell.truncated": call.truncated or None,
     }
     start_ns = call.started_unix_ns or now_unix_ns - call.duration_ns
+    trace_id, parent_id = caller.trace_id, 0
+    if call.traceparent:
+        trace_id, parent_id = (int(part, 16) for part in call.traceparent.split("-")[1:3])
     return CallSpan(
         name=f"{call.operation} {model}".strip() or "model call",
-        trace_id=caller.trace_id,
+        trace_id=trace_id,
+        parent_id=parent_id,
         start_unix_ns=start_ns,
         end_unix_ns=start_ns + call.duration_ns if call.duration_ns else max(start_ns, now_unix_ns),
         attributes={key: value for key, value in attributes.items() if value is not None},

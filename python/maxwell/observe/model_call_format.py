@@ -5,8 +5,9 @@ Call energy is used outside the command, and is never silently added to the comm
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -19,6 +20,7 @@ from maxwell.records.model_bill import (
     CallRecord,
     ModelBill,
     is_local_server,
+    omitted_costs,
     total,
 )
 from maxwell.records.overruns import overrun_of, overrun_text
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
 
     from maxwell.records.events import Event
     from maxwell.records.run_metrics import ProcessRecord
+
+_OUTPUT_ONLY_SOURCE: Final = re.compile(rf"{ESTIMATE_SOURCE} \S+, ±")
+"""Matches the `energy_source` of stored bills whose estimate ignored the input."""
 
 
 def call_lines(process: ProcessRecord) -> list[str]:
@@ -48,6 +53,8 @@ def call_lines(process: ProcessRecord) -> list[str]:
             format_energy(sums.energy_uj), [m.energy_source for m in served], "energy"
         )
         cost = _sum_text(format_cost(sums.cost_microusd), [m.cost_source for m in served], "money")
+        if all(m.cost_source for m in served) and any(omitted_costs(m.cost_source) for m in served):
+            cost = f"at least {cost}"
         limit = process.spend_max_microusd
         lines[0] = (
             f"model calls used {energy} {_location(served)} "
@@ -77,9 +84,9 @@ def _location(models: Sequence[ModelBill]) -> str:
 
 
 def _omissions(models: Sequence[ModelBill]) -> list[str]:
-    """Returns a line that names the energy that the bill leaves out, if there is any."""
-    omitted: list[str] = []
-    estimated = total(m for m in models if m.energy_source.startswith(f"{ESTIMATE_SOURCE} "))
+    """Returns a line that names the costs and energy that the bill leaves out, if there are any."""
+    omitted = list(dict.fromkeys(text for m in models for text in omitted_costs(m.cost_source)))
+    estimated = total(m for m in models if _OUTPUT_ONLY_SOURCE.match(m.energy_source))
     for tokens, cause in (
         (estimated.input_tokens, f"which {ESTIMATE_SOURCE} ignores"),
         (total(models).unrated_tokens, "for which the tariff file has no input_energy"),
@@ -122,12 +129,9 @@ def _line(bill: ModelBill) -> str:
         ):
             parts.append(f"{text} ({source})" if source else f"{unit} unknown")
     if bill.reserve_charged:
-        assumed = (
-            f" ({format_cost(bill.unconfirmed_microusd)})" if bill.unconfirmed_microusd else ""
-        )
-        parts.append(
-            f"{bill.reserve_charged:,} without usage data, charged the reserved amount{assumed}"
-        )
+        cost = bill.unconfirmed_microusd
+        assumed = f" ({format_cost(cost)} unconfirmed)" if cost else ""
+        parts.append(f"{bill.reserve_charged:,} without usage data{assumed}")
     if bill.estimated:
         estimate = format_cost(bill.estimated_microusd)
         parts.append(f"{bill.estimated:,} cancelled, charged an estimate ({estimate})")

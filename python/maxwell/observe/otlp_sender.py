@@ -15,7 +15,13 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SpanExportResult
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
-from opentelemetry.trace import SpanKind, StatusCode
+from opentelemetry.trace import (
+    NonRecordingSpan,
+    SpanContext,
+    SpanKind,
+    StatusCode,
+    set_span_in_context,
+)
 
 from maxwell.version import __version__
 
@@ -83,8 +89,12 @@ class OtlpSender:
 
     def _record(self, call: CallSpan) -> ReadableSpan:
         self._ids.trace_id = call.trace_id
+        context = Context()
+        if call.parent_id:
+            parent = SpanContext(call.trace_id, call.parent_id, is_remote=True)
+            context = set_span_in_context(NonRecordingSpan(parent), context)
         span = self._tracer.start_span(
-            call.name, Context(), SpanKind.CLIENT, call.attributes, start_time=call.start_unix_ns
+            call.name, context, SpanKind.CLIENT, call.attributes, start_time=call.start_unix_ns
         )
         if "error.type" in call.attributes:
             span.set_status(StatusCode.ERROR)

@@ -50,9 +50,9 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     status: int = 0
     """The HTTP status of the provider's response; 0 if there was none."""
     counted: bool = True
-    """Whether the provider reported usage; otherwise the cost is the full reservation."""
+    """Whether the provider reported usage; otherwise the cost is unconfirmed."""
     estimated: bool = False
-    """Whether the client cancelled the call, so that its output tokens are an estimate."""
+    """Whether the cost is an estimate: the client cancelled the call, or it has `failed`."""
     truncated: bool = False
     """Whether the gateway shortened the response to stay within a limit."""
     failed: bool = False

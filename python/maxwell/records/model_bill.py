@@ -22,7 +22,16 @@ GPU_SOURCE: Final = "plus GPU energy above idle"
 REGISTERED_PROVIDER: Final = "maxwell"
 """The `provider` of calls to registered transformers, which the gateway runs itself."""
 ESTIMATE_SOURCE: Final = "ecologits"
-"""Prefix of the `energy_source` of published estimates, which ignore input tokens."""
+"""Prefix of the `energy_source` of estimates for models with published figures."""
+DEFAULT_ESTIMATE_SOURCE: Final = "default estimate"
+"""Prefix of the `energy_source` of all other hosted models."""
+PRICE_AGE_DAYS_MAX: Final = 60
+OLD_PRICES_LABEL: Final = f"over {PRICE_AGE_DAYS_MAX} days old"
+_OMISSION: Final = "without "
+_LABEL_SEPARATOR: Final = "; "
+_LABEL_LENGTH_MAX: Final = 120
+_LABELS_MAX: Final = 8
+"""Limit on the labels of a `cost_source`, which quote names that a job or a provider chooses."""
 
 
 def is_local_server(energy_source: str) -> bool:
@@ -33,6 +42,33 @@ def is_local_server(energy_source: str) -> bool:
 def labelled_source(energy_source: str, labels: Iterable[str]) -> str:
     """Appends the labels that a model server's energy source does not have yet."""
     return ", ".join(dict.fromkeys([*energy_source.split(", "), *labels]))
+
+
+def labelled_cost(cost_source: str, labels: Iterable[str]) -> str:
+    """Appends the labels that a `cost_source` does not have yet.
+
+    >>> labelled_cost("own table; a", ["b", "a"])
+    'own table; a; b'
+    """
+    parts = dict.fromkeys([*cost_source.split(_LABEL_SEPARATOR), *labels])
+    return _LABEL_SEPARATOR.join(list(parts)[: 1 + _LABELS_MAX])
+
+
+def cost_labels(cost_source: str) -> list[str]:
+    """Returns the labels that qualify a `cost_source`."""
+    return cost_source.split(_LABEL_SEPARATOR)[1:]
+
+
+def omission_label(omitted: str) -> str:
+    """Returns the label for a cost that a bill leaves out."""
+    text = "".join(filter(str.isprintable, omitted[:_LABEL_LENGTH_MAX]))
+    return _OMISSION + text.replace(_LABEL_SEPARATOR, " ")
+
+
+def omitted_costs(cost_source: str) -> list[str]:
+    """Returns the costs that a bill with this `cost_source` leaves out."""
+    labels = cost_labels(cost_source)
+    return [label.removeprefix(_OMISSION) for label in labels if label.startswith(_OMISSION)]
 
 
 class Loop(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +99,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     energy_source: str = ""
     cost_source: str = ""
     counted: bool = True
-    """Whether the provider reported usage; otherwise the full reservation is charged."""
+    """Whether the provider reported usage; otherwise the cost is unconfirmed."""
     failed: bool = False
     """Whether the provider returned an error or did not respond."""
     refused: bool = False
@@ -73,7 +109,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     truncated: bool = False
     """Whether the response hit an output token limit that the gateway set or lowered."""
     estimated: bool = False
-    """Whether the client cancelled the call, so that its output tokens are an estimate."""
+    """Whether the cost is an estimate: the client cancelled the call, or it has `failed`."""
     operation: str = ""
     """The kind of call, such as `chat` or `embeddings`."""
     status: int = 0
@@ -92,6 +128,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The information that the request's latest step added to its conversation."""
     loop: Loop | None = None
     """The loop that the request continues."""
+    traceparent: str = ""
+    """The request's W3C trace context, if it is valid. It is exported, but not logged."""
 
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
@@ -123,7 +161,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         calls: number of calls forwarded to the provider, including failed ones.
         failed: number of calls that got an error or no response from the provider.
         refused: number of calls rejected for lack of funds or because their cost is unbounded.
-        reserve_charged: number of calls charged their full reservation for lack of reported usage.
+        reserve_charged: number of calls without reported usage, whose cost is unconfirmed.
         input_tokens: input tokens reported by the provider, including cached tokens.
         cached_tokens: input tokens served from the provider's prompt cache.
         output_tokens: output tokens reported by the provider, including reasoning tokens.
@@ -172,14 +210,17 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
 
-        The source and refusal strings come from `later`, unless they are empty there. A model
-        server's source keeps the labels of both bills.
+        The source and refusal strings come from `later`, unless they are empty there. A cost's
+        source and a model server's keep the labels of both bills.
         """
         sums = {name: getattr(self, name) + getattr(later, name) for name in _SUMMED}
         texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
         if is_local_server(self.energy_source) and is_local_server(later.energy_source):
             labels = self.energy_source.split(", ")[1:]
             texts["energy_source"] = labelled_source(later.energy_source, labels)
+        if self.cost_source != texts["cost_source"]:
+            earlier = [one for one in cost_labels(self.cost_source) if one != OLD_PRICES_LABEL]
+            texts["cost_source"] = labelled_cost(texts["cost_source"], earlier)
         return msgspec.structs.replace(self, **sums, **texts)
 
 
@@ -204,6 +245,7 @@ class Bill:
     def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
         """Adds a call. `cost` is its full cost, and `overrun` is the part that exceeded a limit."""
         unconfirmed = NOTHING if call.counted else cost
+        is_cancelled = call.estimated and not call.failed
         self._merge(
             ModelBill(
                 provider=call.provider,
@@ -228,8 +270,8 @@ class Bill:
                 refusal=call.reason,
                 delayed=call.delay_ns > 0,
                 delay_ns=call.delay_ns,
-                estimated=call.estimated,
-                estimated_microusd=cost.cost_microusd if call.estimated else 0,
+                estimated=is_cancelled,
+                estimated_microusd=cost.cost_microusd if is_cancelled else 0,
             )
         )
 

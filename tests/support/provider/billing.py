@@ -16,6 +16,7 @@ class Model:
 
 
 MODELS = {
+    "gpt-3.5-turbo-instruct": Model(4_096, {"default": "1.5 1.5 2"}),
     "gpt-4o": Model(16_384, {"default": "2.5 1.25 10", "priority": "4.25 2.125 17"}),
     "gpt-4o-mini": Model(16_384, {"default": "0.15 0.075 0.6", "priority": "0.25 0.125 1"}),
     "gpt-4.1": Model(32_768, {"default": "2 0.5 8", "priority": "3.5 0.875 14"}),
@@ -25,6 +26,7 @@ MODELS = {
     ),
     "gpt-5.4": Model(128_000, {"default": "2.5 0.25 15"}),
     "gpt-5.4-mini": Model(128_000, {"default": "0.75 0.075 4.5"}),
+    "gpt-6-astra": Model(128_000, {"default": "10 1 50", "ultrafast": "60 6 300"}),
     "o3": Model(100_000, {"default": "2 0.5 8"}),
     "text-embedding-3-small": Model(0, {"default": "0.02 0 0"}),
     "text-embedding-3-large": Model(0, {"default": "0.13 0 0"}),
@@ -114,6 +116,8 @@ class InvoiceLine:
 @dataclass
 class Invoice:
     lines: list[InvoiceLine] = field(default_factory=list)
+    unanswered: int = 0
+    """Calls whose connection was closed without an answer, and so without a line."""
 
     @property
     def total_microusd(self) -> int:

@@ -78,6 +78,27 @@ def chat(request: Request) -> dict | Stream:
     return Stream([*map(data_event, chunks), "data: [DONE]\n\n"])
 
 
+def completions(request: Request) -> dict | Stream:
+    body = request.body
+    given = body["prompt"]
+    prompts = [given] if isinstance(given, str) or isinstance(given[0], int) else given
+    maximum = body.get("max_tokens", 16)
+    usage, truncated = request.generate(_model(request), count_tokens(prompts), maximum, minimum=0)
+    samples = len(prompts) * body.get("best_of", body.get("n", 1))
+    usage = replace(usage, output_tokens=usage.output_tokens * samples)
+    request.bill(usage, truncated=truncated)
+    counts = {"prompt_tokens": usage.prompt_tokens, "completion_tokens": usage.output_tokens}
+    counts["total_tokens"] = usage.total_tokens
+    base = {"id": "cmpl-1", "object": "text_completion", "created": 1, "model": usage.model}
+    choice = {"index": 0, "text": ANSWER, "finish_reason": "length" if truncated else "stop"}
+    if not body.get("stream"):
+        return build(types.Completion, **base, choices=[choice], usage=counts)
+    chunks = [build(types.Completion, **base, choices=[choice])]
+    if (body.get("stream_options") or {}).get("include_usage"):
+        chunks.append(build(types.Completion, **base, choices=[], usage=counts))
+    return Stream([*map(data_event, chunks), "data: [DONE]\n\n"])
+
+
 def _chat_maximum(request: Request) -> int | None:
     legacy, current = request.body.get("max_tokens"), request.body.get("max_completion_tokens")
     model = _model(request)
@@ -255,6 +276,7 @@ def _tier(request: Request) -> str:
 
 ROUTES = {
     "/chat/completions": chat,
+    "/completions": completions,
     "/responses": create_response,
     "/responses/input_tokens": count_input_tokens,
     "/conversations": create_conversation,

@@ -23,7 +23,15 @@ class Behavior:
     ignore_maximum: bool = False
     omit_usage: bool = False
     disconnect: bool = False
-    """Bills the call and closes the connection halfway through the reply."""
+    """Closes the connection halfway through the reply, and bills the output so far."""
+    drop: bool = False
+    """Closes the connection instead of answering, free of charge."""
+    overload: bool = False
+    """Reports an overload before any output, free of charge. A stream has the status 200."""
+    fault_percent: int = 0
+    """The share of calls that get one of `FAULTS` at random."""
+    tokens_per_minute: int = 0
+    """Refuses a request whose output maximum is larger, as OpenAI does."""
     hold: bool = False
     """Bills the call and delays the reply until `Provider.release` is set."""
     status: int = 0
@@ -105,6 +113,12 @@ class Request:
             raise ApiError(400, f"Invalid maximum: expected an integer >= {minimum}: {maximum}.")
         if maximum is not None and maximum > listed.output_max:
             raise ApiError(400, _too_large(model, maximum, listed.output_max))
+        if 0 < self.behavior.tokens_per_minute < (requested := max(maximum or 0, input_tokens)):
+            raise ApiError(
+                429,
+                f"Request too large for {model} in organization org-1 on tokens per min (TPM): "
+                f"Limit {self.behavior.tokens_per_minute}, Requested {requested}.",
+            )
         if maximum is None or self.behavior.ignore_maximum:
             maximum = listed.output_max
         cached = min(self.behavior.cached_tokens, input_tokens)

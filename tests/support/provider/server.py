@@ -8,10 +8,12 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from random import Random
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from support.provider import anthropic_api, gemini_api, media_api, ollama_api, openai_api
+from support.provider import anthropic_api, faults, gemini_api, media_api, ollama_api, openai_api
 from support.provider.billing import Invoice
 from support.provider.request import ApiError, Behavior, Request, Stream
 
@@ -59,9 +61,17 @@ class Handler(BaseHTTPRequestHandler):
                 stored_tokens=provider.stored_tokens,
             )
             provider.requests.append(request)
+            if not request.path.endswith("okens"):
+                provider.draw_fault(request)
+                if request.behavior.drop:
+                    provider.invoice.unanswered += 1
+                    self.close_connection = True
+                    return
             lines_before = len(provider.invoice.lines)
             reply = self._dispatch(request)
             billed = len(provider.invoice.lines) > lines_before
+            if billed and request.behavior.disconnect:
+                reply = faults.break_off(reply, provider.invoice)
         if billed and request.behavior.hold:
             provider.release.wait()
         self._send(request.status, reply, disconnect=billed and request.behavior.disconnect)
@@ -77,6 +87,8 @@ class Handler(BaseHTTPRequestHandler):
                 self._check_access(request, name, key_header)
                 if request.behavior.status:
                     raise ApiError(request.behavior.status, "The request failed.")
+                if request.behavior.overload and not request.path.endswith("okens"):
+                    return faults.overload(request, api)
                 return route(request)
             except ApiError as error:
                 request.status = error.status
@@ -111,7 +123,7 @@ class Handler(BaseHTTPRequestHandler):
             frames = [data[:10], data[10:]]
         self.end_headers()
         if disconnect:
-            frames = frames[: len(frames) // 2]
+            frames = frames[:-1]
             self.close_connection = True
         self.wfile.writelines(frames)
 
@@ -130,6 +142,11 @@ class Provider(ThreadingHTTPServer):
         self.stored_tokens: dict[str, int] = {}
         self.release = threading.Event()
         self.lock = threading.Lock()
+        self.random = Random(0)
+
+    def draw_fault(self, request: Request) -> None:
+        if self.random.random() * 100 < request.behavior.fault_percent:
+            request.behavior = replace(request.behavior, **self.random.choice(faults.FAULTS))
 
     def environ(self, *services: str) -> dict[str, str]:
         """Returns the variables that point the clients of these services at this server."""

@@ -36,7 +36,7 @@ _FREE_REFUSALS: Final = (None, "cyber", "cryptanalysis", "general_harms")
 class Messages(ApiAdapter):
     """Adapter for Anthropic's `POST /v1/messages`."""
 
-    has_limit = True
+    has_limit = requires_limit = True
     history_key = "messages"
     counts_references = False
 
@@ -75,13 +75,14 @@ class Messages(ApiAdapter):
             )
         if body.get("fallbacks") == "default":
             request.attempts.append(Attempt(None))
+        request.is_reasoning_off = as_object(body.get("thinking")).get("type") in (None, "disabled")
         request.thinking_tokens = max(
             as_count(as_object(attempt.get("thinking")).get("budget_tokens"))
             for attempt in (body, *fallbacks)
         )
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Lowers `max_tokens` of the request and of each fallback, and a search's `max_uses`."""
+        """Lowers `max_tokens` of the request and of each fallback."""
         requested = request.output_tokens
         body = request.body | {
             "max_tokens": tokens if requested is None else min(requested, tokens)
@@ -91,12 +92,12 @@ class Messages(ApiAdapter):
                 entry | {"max_tokens": tokens} if (entry.get("max_tokens") or 0) > tokens else entry
                 for entry in fallbacks
             ]
-        if uses := request.searches_allowed(tokens):
-            body["tools"] = [
-                tool | {"max_uses": uses} if is_web_search(tool) else tool
-                for tool in as_objects(body.get("tools"))
-            ]
         return body
+
+    def with_searches(self, body: Json, uses: int) -> Json:
+        """Sets the search tool's `max_uses`."""
+        tools = as_objects(body.get("tools"))
+        return body | {"tools": [t | {"max_uses": uses} if is_web_search(t) else t for t in tools]}
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a token-count request for the new turn only; that endpoint rejects threads."""
@@ -163,6 +164,8 @@ class Messages(ApiAdapter):
             model = as_text(entry.get("model")) or ("" if is_last else request.model)
             if entry.get("type") == "fallback_message":
                 usage.model = model or usage.model
+            elif entry.get("type") == "advisor_message" and entry.get("model"):
+                usage.tool_models.append(model)
             refusal = refusals.get(model)
             if is_last and response.get("stop_reason") == "refusal":
                 refusal = response.get("stop_details")

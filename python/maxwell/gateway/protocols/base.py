@@ -23,6 +23,7 @@ IMAGE_TOKENS: Final = 12_000
 _IMAGE_TOKENS_BY_MODEL: Final = {"4o-mini": 50_000, "claude": 5_000}
 _SUMMARY_TOKENS: Final = 4_096
 """Output tokens to reserve for a provider's summary of the input, even above the request limit."""
+_ERROR_LENGTH_MAX: Final = 1_000
 _DEPTH_MAX: Final = 40
 _IMAGES: Final = frozenset({"image", "image_url", "input_image", "computer_screenshot"})
 _AUDIO: Final = frozenset({"input_audio", "audio_url"})
@@ -58,6 +59,7 @@ class Usage(msgspec.Struct):
         hit_limit: whether generation stopped at the output token limit.
         stored: token counts of stored objects that later requests can reference, by ID.
         cost_usd: the cost as reported by the provider.
+        tool_models: the names in `passes` of models that a hosted tool ran, at their own prices.
     """
 
     passes: list[tuple[str, dict[str, int]]]
@@ -66,6 +68,7 @@ class Usage(msgspec.Struct):
     hit_limit: bool = False
     stored: dict[str, int] = {}
     cost_usd: float | None = None
+    tool_models: list[str] = []
 
     def total(self, key: str) -> int:
         """Sums a token count over all passes."""
@@ -80,6 +83,8 @@ class StreamState(msgspec.Struct):
         finished: whether generation has ended, so that reported usage is final.
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
+        error_kind: the type, code and status of that error.
+        error_text: the beginning of the whole error.
         unreported_bytes: output received since the usage was last reported.
         usage: the result of `read_usage`, if a large `response` has been discarded.
         reply: the tools that the response called.
@@ -89,9 +94,21 @@ class StreamState(msgspec.Struct):
     finished: bool = False
     complete: bool = False
     failed: bool = False
+    error_kind: str = ""
+    error_text: str = ""
     unreported_bytes: int = 0
     usage: Usage | None = None
     reply: Reply = msgspec.field(default_factory=Reply)
+
+    def read_error(self, payload: Json) -> bool:
+        """Records the error in a response or an event, and returns whether there is one."""
+        error = payload.get("error") or (payload if payload.get("type") == "error" else None)
+        if error and not self.failed:
+            kinds = (as_object(error).get(key) for key in ("type", "code", "status"))
+            kind = " ".join(str(kind) for kind in kinds if kind not in (None, "error"))
+            self.error_kind, self.error_text = (str(x)[:_ERROR_LENGTH_MAX] for x in (kind, error))
+            self.failed = True
+        return bool(error)
 
 
 class ApiAdapter(ABC):
@@ -100,6 +117,7 @@ class ApiAdapter(ABC):
     Attributes:
         operation: the kind of call, as OpenTelemetry's `gen_ai.operation.name`.
         has_limit: whether requests accept an output token limit.
+        requires_limit: whether a request without one may be invalid.
         history_key: the body key of the message list that grows from turn to turn.
         counts_references: whether the result of `count_request` includes stored input.
         returns_audio: whether a response that is not an event stream is audio instead of JSON.
@@ -107,6 +125,7 @@ class ApiAdapter(ABC):
 
     operation: ClassVar[str] = "chat"
     has_limit: ClassVar[bool] = False
+    requires_limit: ClassVar[bool] = False
     history_key: ClassVar[str] = ""
     counts_references: ClassVar[bool] = True
     returns_audio: ClassVar[bool] = False
@@ -137,6 +156,10 @@ class ApiAdapter(ABC):
         `chat_keys` are the parameter names to use for the limit in chat completions.
         """
         return request.body
+
+    def with_searches(self, body: Json, uses: int) -> Json:
+        """Returns a request body that allows at most `uses` web searches."""
+        return body
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Returns the endpoint and body of a free request that counts the input tokens."""

@@ -35,6 +35,7 @@ _COUNT_KEYS: Final = ("messages", "system", "toolConfig", "additionalModelReques
 _TEXT_FORMATS: Final = ("csv", "html", "md", "txt")
 _NOVA_LIMIT: Final = "max_new_tokens"
 _OPTIMIZED: Final = "optimized"
+_GUARDRAIL: Final = "a guardrail"
 _PLAIN_COUNTS: Final = (
     ("inputTokenCount", "outputTokenCount"),
     ("prompt_token_count", "generation_token_count"),
@@ -49,16 +50,23 @@ def model_name(identifier: str) -> str:
     return identifier[match.end() :] if match else identifier
 
 
-def reject_surcharges(request: ModelRequest, headers: Mapping[str, str]) -> None:
-    """Raises a `Refusal` if a request asks for an option that costs more than the listed price.
+def inspect_headers(request: ModelRequest, headers: Mapping[str, str]) -> None:
+    """Reads the priced options that `InvokeModel` has in headers, and `Converse` in its body."""
+    if tier := headers.get("X-Amzn-Bedrock-Service-Tier"):
+        request.context.setdefault("service_tier", tier)
+    if headers.get("X-Amzn-Bedrock-PerformanceConfig-Latency") == _OPTIMIZED:
+        request.context["speed"] = _OPTIMIZED
+    if "X-Amzn-Bedrock-GuardrailIdentifier" in headers:
+        request.unbounded = _GUARDRAIL
 
-    `Converse` has these options in its body, and `InvokeModel` in headers.
-    """
-    for name, value, setting, header in (
-        ("priority tier", "priority", "service_tier", "Service-Tier"),
-        ("latency-optimized inference", _OPTIMIZED, "speed", "PerformanceConfig-Latency"),
+
+def reject_surcharges(request: ModelRequest) -> None:
+    """Raises a `Refusal` if a request asks for an option that costs more than the listed price."""
+    for name, value, setting in (
+        ("priority tier", "priority", "service_tier"),
+        ("latency-optimized inference", _OPTIMIZED, "speed"),
     ):
-        if value in {request.context.get(setting), headers.get(f"X-Amzn-Bedrock-{header}")}:
+        if request.context.get(setting) == value:
             raise Refusal(
                 "request",
                 f"Bedrock's {name} is not served under a dollar limit because Maxwell does not "
@@ -89,6 +97,9 @@ class Converse(ApiAdapter):
         config = as_object(body.get("inferenceConfig"))
         request.output_tokens = read_integer(config, _limit_key(config))
         request.thinking_tokens = as_count(as_object(extra.get("thinking")).get("budget_tokens"))
+        request.is_reasoning_off = not extra
+        if body.get("guardrailConfig"):
+            request.unbounded = _GUARDRAIL
         request.context = _tier(body)
         if as_object(body.get("performanceConfig")).get("latency") == _OPTIMIZED:
             request.context["speed"] = _OPTIMIZED
@@ -137,7 +148,7 @@ class Invoke(ApiAdapter):
     Anthropic's is that of the Messages API, and Nova's that of `Converse`.
     """
 
-    has_limit = True
+    has_limit = requires_limit = True
     history_key = "messages"
 
     def __init__(self) -> None:

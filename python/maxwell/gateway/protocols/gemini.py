@@ -57,9 +57,8 @@ class Generate(ApiAdapter):
         config = _camel(body.get("generationConfig"))
         request.output_tokens = read_integer(config, "maxOutputTokens")
         request.choices = read_integer(config, "candidateCount", maximum=CHOICES_MAX) or 1
-        request.thinking_tokens = as_count(
-            _camel(config.get("thinkingConfig")).get("thinkingBudget")
-        )
+        budget = _camel(config.get("thinkingConfig")).get("thinkingBudget")
+        request.thinking_tokens, request.is_reasoning_off = as_count(budget), budget == 0
         request.context = _tier(body)
         modalities = [as_text(name).lower() for name in as_list(config.get("responseModalities"))]
         for medium in ("audio", "image", "video"):
@@ -80,6 +79,10 @@ class Generate(ApiAdapter):
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records a stream chunk's finish reason and cumulative usage."""
         state.response |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
+        if "candidatesTokenCount" in as_object(event.get("usageMetadata")):
+            state.unreported_bytes = 0
+        elif event.get("candidates"):
+            state.unreported_bytes += len(str(event["candidates"]))
         state.finished |= "blockReason" in as_object(event.get("promptFeedback"))
         for candidate in as_objects(event.get("candidates")):
             state.finished |= bool(candidate.get("finishReason"))

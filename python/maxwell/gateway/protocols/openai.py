@@ -1,9 +1,9 @@
-"""Gateway adapters for OpenAI-compatible chat completions, responses and embeddings."""
+"""Gateway adapters for OpenAI-compatible completions, responses and embeddings."""
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
@@ -21,7 +21,8 @@ from maxwell.gateway.protocols.base import (
     read_integer,
     split_web_search,
 )
-from maxwell.gateway.published_rates import read_usage
+from maxwell.gateway.protocols.openai_media import image_counts
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX, read_usage
 from maxwell.gateway.web_search import USES_DEFAULT, WebSearch
 
 if TYPE_CHECKING:
@@ -40,7 +41,12 @@ _COMPACTED_TOKENS_MAX: Final = 8_192
 _EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
 """OpenAI's limit for all inputs of one request."""
 _TOOL_UNITS: Final = {"web_search_call": "web_searches", "file_search_call": "storage_searches"}
+_CACHE_HIT_KEYS: Final = ("prompt_cache_hit_tokens", "num_cached_tokens")
+"""DeepSeek's and Mistral's names for cached input."""
+_COMPLETION_TOKENS_DEFAULT: Final = 16
+_IMAGE_MODEL_DEFAULT: Final = "gpt-image-1"
 _COST_USD_MAX: Final = 1e6
+_TICKS_PER_USD: Final = 10**10
 _SEARCH_MODEL: Final = re.compile(r"^gpt-.*-search-(?:preview|api)")
 """Matches the chat models that search once before every response."""
 
@@ -64,11 +70,7 @@ class Chat(ApiAdapter):
         requested = [read_integer(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
         request.output_tokens = max(filter(None, requested), default=None)
         request.choices = read_integer(body, "n", maximum=CHOICES_MAX) or 1
-        options = as_object(body.get("stream_options"))
-        if body.get("stream") is True and options.get("include_usage") is not True:
-            body["stream_options"] = options | {"include_usage": True}
-            request.hides_usage = True
-            request.added.append("stream_options")
+        _request_stream_usage(request)
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Applies an output token limit, using `chat_keys` unless the client set `max_tokens`."""
@@ -116,7 +118,8 @@ class Chat(ApiAdapter):
         if usage is None:
             return None
         counts, reported = usage.passes[0][1], response["usage"]
-        counts.setdefault("cache_read_tokens", as_count(reported.get("prompt_cache_hit_tokens")))
+        hits = (as_count(reported.get(key)) for key in _CACHE_HIT_KEYS)
+        counts["cache_read_tokens"] = counts.get("cache_read_tokens") or max(hits)
         if "grok" in request.model or "gemini" in request.model:
             # Their reasoning tokens are in the total but not in `completion_tokens`.
             output_count = as_count(reported.get("total_tokens")) - counts["input_tokens"]
@@ -126,6 +129,42 @@ class Chat(ApiAdapter):
         choices = as_objects(response.get("choices"))
         usage.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
         return usage
+
+
+class Completions(Chat):
+    """Adapter for OpenAI's `POST /completions`, whose responses have the usage of a chat."""
+
+    operation = "text_completion"
+    history_key = ""
+
+    def inspect(self, request: ModelRequest) -> None:
+        """Computes a request's token bounds. Every prompt of a list gets its own completions."""
+        body = request.body
+        _inspect_generation(request, None, None)
+        stated = {key: body[key] for key in _CHAT_LIMITS if key in body}
+        # Local servers take -1 or null for "no limit".
+        requested = [read_integer(stated, key, minimum=-1) for key in stated]
+        if all(tokens is not None and tokens >= 0 for tokens in requested):
+            default = 0 if stated else _COMPLETION_TOKENS_DEFAULT
+            request.output_tokens = max(filter(None, requested), default=default)
+        prompts = as_list(body.get("prompt"))
+        count = max(1, sum(type(prompt) is not int for prompt in prompts))
+        samples = [read_integer(body, key, maximum=CHOICES_MAX) or 1 for key in ("n", "best_of")]
+        request.choices = count * max(samples)
+        request.is_batch = count > 1
+        request.has_unstreamed_output = samples[1] > samples[0]
+        _count_token_ids(request, prompts)
+        _request_stream_usage(request)
+
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+        """Sets `max_tokens`, and the other limit parameters that the client has used."""
+        tokens = 0 if request.output_tokens == 0 else tokens
+        keys = ("max_tokens", *(key for key in _CHAT_LIMITS if key in request.body))
+        return request.body | dict.fromkeys(keys, tokens)
+
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+        """Returns None, because no endpoint counts a prompt without a chat template."""
+        return None
 
 
 class Responses(ApiAdapter):
@@ -144,6 +183,10 @@ class Responses(ApiAdapter):
             is_preview = "preview" in search["type"] and request.model.startswith("gpt-4")
             request.search = WebSearch(uses, is_adjustable=self.has_limit, is_preview=is_preview)
         _inspect_generation(request, body.get("input"), tools)
+        for tool in tools:
+            if tool.get("type") == "image_generation":
+                name = as_text(tool.get("model")) or _IMAGE_MODEL_DEFAULT
+                request.image_model = name[:NAME_LENGTH_MAX]
         request.output_tokens = read_integer(body, "max_output_tokens")
         conversation = body.get("conversation")
         request.conversation = as_text(as_object(conversation).get("id", conversation))
@@ -161,11 +204,12 @@ class Responses(ApiAdapter):
             add_compaction(request, as_count(entry.get("compact_threshold")))
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
-        """Sets `max_output_tokens`, and `max_tool_calls` for a web search."""
-        body = request.body | {"max_output_tokens": tokens}
-        if uses := request.searches_allowed(tokens):
-            body["max_tool_calls"] = uses
-        return body
+        """Sets `max_output_tokens`."""
+        return request.body | {"max_output_tokens": tokens}
+
+    def with_searches(self, body: Json, uses: int) -> Json:
+        """Sets `max_tool_calls`."""
+        return body | {"max_tool_calls": uses}
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a token-count request, or returns None if the call uses a stored prompt."""
@@ -184,7 +228,7 @@ class Responses(ApiAdapter):
         ):
             state.response = as_object(event.get("response"))
             state.finished = state.complete = True
-            state.failed |= kind == "response.failed"
+            state.failed |= state.read_error(state.response) or kind == "response.failed"
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage and the sizes of the stored response, items and conversation."""
@@ -205,6 +249,7 @@ class Responses(ApiAdapter):
         }
         for name in (as_text(response.get("id")), request.conversation):
             usage.stored[name] = usage.total("input_tokens") + output_count
+        _read_tool_usage(usage, as_object(response.get("tool_usage")), request.image_model)
         return usage
 
 
@@ -231,16 +276,28 @@ class Embeddings(ApiAdapter):
             raise Refusal("request", "embeddings cannot be streamed")
         request.is_batch = True
         request.input_tokens -= HIDDEN_TOKENS
-        inputs = as_list(request.body.get("input"))
-        for tokens in (inputs, *map(as_list, inputs)):
-            if set(map(type, tokens)) == {int}:
-                request.input_tokens -= len(msgspec.json.encode(tokens)) - len(tokens)
+        _count_token_ids(request, as_list(request.body.get("input")))
         if request.model.startswith(("text-embedding-3", "text-embedding-ada")):
             request.input_tokens = min(request.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts the input token count from `usage.prompt_tokens`."""
         return _read_usage(request, response, "embeddings", "prompt_tokens_details")
+
+
+def _count_token_ids(request: ModelRequest, inputs: list[object]) -> None:
+    """Counts arrays of token IDs exactly, instead of by the length of their text."""
+    for tokens in (inputs, *map(as_list, inputs)):
+        if set(map(type, tokens)) == {int}:
+            request.input_tokens -= len(msgspec.json.encode(tokens)) - len(tokens)
+
+
+def _request_stream_usage(request: ModelRequest) -> None:
+    options = as_object(request.body.get("stream_options"))
+    if request.body.get("stream") is True and options.get("include_usage") is not True:
+        request.body["stream_options"] = options | {"include_usage": True}
+        request.hides_usage = True
+        request.added.append("stream_options")
 
 
 def _inspect_generation(request: ModelRequest, content: object, tools: object) -> None:
@@ -266,6 +323,9 @@ def _inspect_generation(request: ModelRequest, content: object, tools: object) -
         if medium in request.model or medium in as_list(body.get("modalities")):
             request.input_kinds += (f"input_{medium}_mtok",)
             request.output_kinds += (f"output_{medium}_mtok",)
+    effort = body.get("reasoning_effort") or as_object(body.get("reasoning")).get("effort")
+    request.is_reasoning_off = effort == "none"
+    request.has_unstreamed_output = bool(body.get("prediction"))  # Rejected tokens are billed.
     # OpenRouter and LiteLLM extensions.
     request.thinking_tokens = max(
         as_count(as_object(body.get("reasoning")).get("max_tokens")),
@@ -289,11 +349,30 @@ def _read_usage(
     usage = Usage(
         [("", counts)], as_text(response.get("model")), texts_of(response, "service_tier")
     )
-    cost = reported.get("cost")
-    # With a user-supplied upstream key (BYOK), OpenRouter's `cost` is only its fee.
-    if type(cost) in {int, float} and 0 <= cost <= _COST_USD_MAX and not reported.get("is_byok"):
-        usage.cost_usd = cost
+    usage.cost_usd = _reported_cost_usd(reported)
     return usage
+
+
+def _reported_cost_usd(reported: Json) -> float | None:
+    """Returns the charge in OpenRouter's or xAI's `usage`."""
+    if ticks := as_count(reported.get("cost_in_usd_ticks")):
+        return ticks / _TICKS_PER_USD
+    parts = [reported.get("cost")]
+    if reported.get("is_byok"):  # With the user's own upstream key, `cost` is only a fee.
+        parts.append(as_object(reported.get("cost_details")).get("upstream_inference_cost"))
+    numbers = [cast("float", one) for one in parts if type(one) in {int, float}]
+    is_valid = len(numbers) == len(parts) and all(0 <= one <= _COST_USD_MAX for one in numbers)
+    return sum(numbers) if is_valid else None
+
+
+def _read_tool_usage(usage: Usage, reported: Json, image_model: str) -> None:
+    """Adds the billable searches and the image tokens in a response's `tool_usage`."""
+    if "num_requests" in (search := as_object(reported.get("web_search"))):
+        usage.passes[0][1]["web_searches"] = as_count(search["num_requests"])
+    counts = image_counts({"usage": reported.get("image_gen")})
+    if counts is not None and any(counts.values()):
+        usage.tool_models.append(image_model or _IMAGE_MODEL_DEFAULT)
+        usage.passes.append((usage.tool_models[-1], counts))
 
 
 def _response_part(part: object) -> Json | None:

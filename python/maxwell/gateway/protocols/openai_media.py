@@ -20,7 +20,7 @@ from maxwell.gateway.protocols.base import (
     add_image,
     read_integer,
 )
-from maxwell.gateway.published_rates import read_usage
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX, read_usage
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
@@ -57,6 +57,8 @@ class Images(ApiAdapter):
         for image in (*as_list(body.get("images")), *as_list(body.get("mask"))):
             add_image(request, as_object(image).get("image_url"))
             request.input_kinds = _IMAGE_INPUT_KINDS
+        if body.get("output_format") in ("svg", "gif"):  # A second model, or many frames.
+            request.unbounded = f"output_format {body['output_format']!r}"
         request.input_tokens *= request.choices
         request.output_kinds += ("output_image_mtok",)
         if size := _SIZE.fullmatch(as_text(body.get("size"))):
@@ -78,14 +80,24 @@ class Images(ApiAdapter):
             state.finished = True
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
-        """Extracts token usage. Output that is not broken down counts as image tokens."""
-        counts = read_usage("openai", "images", response) or read_usage(
-            "openai", "responses", response
-        )
-        if counts is None:
+        """Extracts token usage, including that of the model that writes an SVG file."""
+        if (counts := image_counts(response)) is None:
             return None
-        images = counts.get("output_tokens", 0) - counts.get("output_text_tokens", 0)
-        return Usage([("", {"output_image_tokens": images} | counts)])
+        usage, svg = Usage([("", counts)]), as_object(response.get("svg_usage"))
+        if name := as_text(svg.get("model"))[:NAME_LENGTH_MAX]:
+            usage.tool_models.append(name)
+            keys = ("input_tokens", "output_tokens")
+            usage.passes.append((name, {key: as_count(svg.get(key)) for key in keys}))
+        return usage
+
+
+def image_counts(response: Json) -> dict[str, int] | None:
+    """Reads an image model's usage. Output that is not broken down counts as image tokens."""
+    counts = read_usage("openai", "images", response) or read_usage("openai", "responses", response)
+    if counts is None:
+        return None
+    images = counts.get("output_tokens", 0) - counts.get("output_text_tokens", 0)
+    return {"output_image_tokens": images} | counts
 
 
 class Speech(ApiAdapter):

@@ -304,6 +304,8 @@ class ModelCalls(PurseOwner):
         config = self._entry.config
         if not self._requires_price and self._context.ledger.has_daily_limit(config.account):
             self._monitor.check_priced(call)
+        if self.dollars.ceiling is not None:
+            self._monitor.check_price_age(call)
         self._monitor.check_spending(self.dollars.grant_ceiling)
         self.hold.update()
         self._monitor.set_pause(self.hold.notice)
@@ -343,7 +345,7 @@ class ModelCalls(PurseOwner):
 
     def _write_event(self, step: CallStep) -> None:
         fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
-        del fields["used"]
+        del fields["used"], fields["traceparent"]
         fields["loop"] = msgspec.to_builtins(step.call.loop)
         if step.overrun != NOTHING:
             fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)

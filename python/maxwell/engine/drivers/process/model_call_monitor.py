@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.loop_format import loop_text, shown_name
-from maxwell.records.model_bill import total
+from maxwell.records.model_bill import OLD_PRICES_LABEL, cost_labels, total
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -85,6 +85,12 @@ class CallMonitor:
             model = shown_name(call.model)
             text = f"{model} has no price, so the account's daily limit does not count its calls"
             self.warn("unpriced", model, f"{text}; such calls are refused after the job restarts")
+
+    def check_price_age(self, call: CallRecord) -> None:
+        """Warns that a dollar limit rests on old prices."""
+        if OLD_PRICES_LABEL in cost_labels(call.cost_source):
+            text = f"the published prices are {OLD_PRICES_LABEL}, so the invoice may exceed a limit"
+            self.warn("prices", None, f"{text}; upgrade the Python package genai-prices")
 
     def check_spending(self, ceiling_microusd: int | None) -> None:
         """Warns when most of a limit is spent. `ceiling_microusd` includes a grant's limit."""

@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 
 
 class CallTracing:
-    """Turns settled and refused calls into spans, with one trace per job.
+    """Turns settled and refused calls into spans, in the caller's trace or else one per job.
 
     Only the engine's own environment configures the export; a job's has no effect on it. Nothing is
     loaded or reported before the first call.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from maxwell.config import ProcessConfig
 from maxwell.gateway.bypass_detection import bypass_warnings, withheld_key_warnings
 from maxwell.gateway.environment import is_set_up, without_keys
-from maxwell.records.model_bill import is_local_server
+from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, is_local_server
 from maxwell.units import format_energy
 from maxwell.util.install_hints import extra_command, has_ecologits
 
@@ -73,18 +73,21 @@ def budget_notes(process: ProcessConfig | Process) -> list[str]:
 
 
 def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[str]:
-    """Returns warnings about models with unknown energy use, or calls that bypassed the gateway.
+    """Returns warnings about missing energy estimates, or calls that bypassed the gateway.
 
     Args:
         config: the command.
         models: its bill over all attempts.
     """
-    warnings = [
-        f"{model.model}: joules unknown, so the bill omits its energy; {_energy_remedy()}"
-        for model in models
-        if model.calls > model.failed and not model.energy_source
-    ]
+    warnings: list[str] = []
     served = [model for model in models if model.calls > model.failed]
+    if any(m.energy_source.startswith(DEFAULT_ESTIMATE_SOURCE) for m in served) and (
+        not has_ecologits()
+    ):
+        warnings.append(
+            "the energy of model calls is a default estimate; install published estimates with: "
+            + extra_command("models")
+        )
     if (
         config.model_servers
         and served
@@ -104,10 +107,3 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
                 "its code (the provider then rejects the substitute key); --confine blocks them"
             )
     return warnings
-
-
-def _energy_remedy() -> str:
-    remedy = "add the model to the tariff file to count it"
-    if has_ecologits():
-        return remedy
-    return f"{remedy}, or install published estimates: {extra_command('models')}"

@@ -1,0 +1,64 @@
+"""Ends the calls whose clients have gone."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.job_limits import is_disconnected
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+
+    import aiohttp
+    from aiohttp import web
+
+    from maxwell.gateway.model_request import ModelRequest
+    from maxwell.gateway.stream_parser import UsageTracker
+    from maxwell.gateway.upstream import Upstream
+
+_DISCONNECT_POLL_S: Final = 0.2
+_POLLS_PER_TIMEOUT: Final = 120
+
+
+def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
+    """Returns whether a call can be cancelled, and its cost follows from its text and duration."""
+    has_fees = parsed.search is not None or parsed.is_media or bool(parsed.unbounded)
+    return upstream.stops_billing and not has_fees
+
+
+async def close_when_abandoned(
+    request: web.BaseRequest, reply: aiohttp.ClientResponse, watch: UsageTracker
+) -> None:
+    """Closes the provider's stream after the client's, unless only its usage remains."""
+    while not watch.state.finished:
+        if is_disconnected(request):
+            reply.close()
+            return
+        await asyncio.sleep(_DISCONNECT_POLL_S)
+
+
+@asynccontextmanager
+async def timeout_when_abandoned(
+    request: web.BaseRequest, timeout_s: float, silent_s: Callable[[], float]
+) -> AsyncGenerator[None]:
+    """Raises `TimeoutError` once the client has gone and the provider is silent for `timeout_s`.
+
+    A client that is still connected has a longer timeout, whether or not it announces one.
+    """
+    loop = asyncio.get_running_loop()
+    async with asyncio.timeout(None) as scope:
+
+        def check() -> None:
+            nonlocal timer
+            if silent_s() >= timeout_s and is_disconnected(request):
+                scope.reschedule(0)
+            else:
+                timer = loop.call_later(timeout_s / _POLLS_PER_TIMEOUT, check)
+
+        timer = loop.call_later(timeout_s, check)
+        try:
+            yield
+        finally:
+            timer.cancel()

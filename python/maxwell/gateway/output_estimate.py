@@ -1,0 +1,119 @@
+"""Bounds what a provider has generated for a call that ends before it reports usage."""
+
+from __future__ import annotations
+
+import re
+import time
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.providers import GEMINI
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+TOKENS_PER_S: Final = 250
+"""The assumed maximum speed of a model."""
+_FASTER_PROVIDERS: Final = {GEMINI: 500, "groq": 3_000, "cerebras": 3_000}
+_SEARCHES_PER_S: Final = 1
+_BYTES_PER_TOKEN: Final = 4
+_TEXT: Final = re.compile(
+    rb'"(?:content|text|delta|arguments|partial_json|thinking|reasoning|reasoning_content|refusal'
+    rb'|response|input|data|bytes)": ?"((?>[^"\\]++|\\.)*+)"'
+    rb'|"(?:args|arguments)": ?(\{.*)'
+)
+"""Matches generated text. Gemini and Ollama send a tool's arguments as an object."""
+_REPEATS_TEXT: Final = re.compile(
+    rb'"type": ?"response\.(?:[\w.]+\.done|created|in_progress|queued|failed)"'
+)
+_STARTS: Final = re.compile(rb'"choices": ?\[\s*\{|"candidates"|output_item|message_?[Ss]tart')
+_BUFFERED: Final = re.compile(rb'tool_use"|"partial_json"|"toolUse"')
+"""Matches the events of a tool call, whose arguments Claude streams only one value at a time."""
+_SEARCH: Final = re.compile(
+    rb'"type": ?"(?:server_tool_use|response\.web_search_call\.in_progress)'
+)
+_HEAD_BYTES: Final = 256
+
+
+class OutputEstimate:
+    """Follows one response. Create it when the request is sent.
+
+    Args:
+        may_reason: whether the model may generate tokens that a stream does not show.
+        clock: returns monotonic time in seconds.
+
+    Attributes:
+        has_started: whether the model has begun to answer.
+        blocked_s: how long the gateway has not read the stream, because the client was slow.
+    """
+
+    def __init__(
+        self, provider: str, *, may_reason: bool, clock: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._tokens_per_s = _FASTER_PROVIDERS.get(provider, TOKENS_PER_S)
+        self._may_reason = may_reason
+        self._clock = clock
+        self._sent_at = self._heard_at = clock()
+        self._is_streamed = False
+        self._buffered_since: float | None = None
+        self._text_bytes = 0
+        self._body_bytes = 0
+        self._searches = 0
+        self.has_started = False
+        self.blocked_s = 0.0
+
+    @property
+    def is_visible(self) -> bool:
+        """Whether the response shows the output as it is generated."""
+        return self._is_streamed and not self._may_reason
+
+    def elapsed_s(self) -> float:
+        """Returns the time since the request was sent."""
+        return self._clock() - self._sent_at
+
+    def silent_s(self) -> float:
+        """Returns the time since the request was sent, or since the stream's latest event."""
+        return self._clock() - self._heard_at
+
+    def on_stream(self) -> None:
+        """Records that the response is a stream, which shows text as it is generated."""
+        self._is_streamed = True
+
+    def on_body(self, size_bytes: int) -> None:
+        """Records the size of a response that is not a stream."""
+        self._body_bytes = size_bytes
+
+    def add(self, event: bytes) -> None:
+        """Counts the generated text and the web searches in a stream event other than an error."""
+        self._heard_at = self._clock()
+        if _REPEATS_TEXT.search(event, 0, _HEAD_BYTES):
+            return
+        size = sum(len(text or arguments) for text, arguments in _TEXT.findall(event))
+        self._text_bytes += size
+        self.has_started = self.has_started or bool(size or _STARTS.search(event))
+        self._searches += bool(_SEARCH.search(event, 0, _HEAD_BYTES))
+        if _BUFFERED.search(event, 0, _HEAD_BYTES):
+            self._buffered_since = self._heard_at
+        elif size:
+            self._buffered_since = None
+
+    def tokens(self, notice_s: float = 0, *, may_be_withheld: bool = False) -> int:
+        """Returns the text seen plus what may be unseen, and at least one token per byte.
+
+        Args:
+            notice_s: the time for which the provider may still generate.
+            may_be_withheld: whether the provider may have rejected output instead of sending it.
+        """
+        unseen_s = self.elapsed_s()
+        if self.is_visible and not may_be_withheld:
+            buffered_s = self._clock() - (self._buffered_since or self._clock())
+            unseen_s = min(unseen_s, self.blocked_s + buffered_s)
+        unseen = ceil(self._tokens_per_s * (unseen_s + notice_s))
+        seen = self._text_bytes
+        return max(seen, self._body_bytes, seen // _BYTES_PER_TOKEN + unseen)
+
+    def searches(self) -> int | None:
+        """Returns the most web searches that can have started; None if all may have."""
+        if self._is_streamed:
+            return self._searches
+        return None if self._body_bytes else ceil(self.elapsed_s() * _SEARCHES_PER_S)
