@@ -12,6 +12,7 @@ from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEne
 from maxwell.engine.drivers.process.model_call_hold import CallHold
 from maxwell.engine.drivers.process.model_call_monitor import CallMonitor, success_warning
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
+from maxwell.engine.drivers.process.model_call_retries import FutileRetries
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
@@ -129,6 +130,7 @@ class ModelCalls(PurseOwner):
         self.hold: Final = CallHold(entry, self._announce_hold)
         self._monitor = CallMonitor(entry, self._publish_warning)
         self._in_flight: dict[int, CallStep] = {}
+        self._retries = FutileRetries()
         self._stop_at_ns: int | None = None
         self._is_expected = (
             config.spend_max_microusd is not None or bool(config.model_servers) or runs_models
@@ -205,7 +207,7 @@ class ModelCalls(PurseOwner):
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether a call exceeded a limit, or was refused with at most 10% of the limit left."""
+        """Whether a call exceeded a limit, or was refused repeatedly or with at most 10% left."""
         return self._stop_at_ns is not None
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
@@ -253,6 +255,7 @@ class ModelCalls(PurseOwner):
         self.hold.release("spend_max")
         if self.refusal is not None and self.refusal.cause == "spend_max":
             self.refusal = None
+            self._retries.reset()
             if not self.overrun_status:
                 self._stop_at_ns = None
 
@@ -280,6 +283,7 @@ class ModelCalls(PurseOwner):
         self._context.wake(entry)
         if step.step == "reserved":
             self._in_flight[step.number] = step
+            self._retries.reset()
         else:
             self._in_flight.pop(step.number, None)
             entry.models = tuple(self.gateway.bill())
@@ -338,6 +342,13 @@ class ModelCalls(PurseOwner):
         ):
             if left is not None and needed > left and left * SHUTDOWN_DIVISOR <= (ceiling or 0):
                 self._stop_soon()
+        # Nothing refills a standalone command.
+        is_final = self.refusal.is_final or self._context.mode == "command"
+        slot, now_ns = self._entry.slot, self._context.now_ns
+        if not is_final or self._in_flight or slot is None:
+            self._retries.reset()
+        elif self._retries.add(step, now_ns, slot.cpu_ns):
+            self._stop_at_ns = now_ns
 
     def _stop_soon(self) -> None:
         if self._stop_at_ns is None:

@@ -1,0 +1,59 @@
+"""Recognises a command that does nothing but repeat model calls that can never fit its limit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from maxwell.records.model_bill import CallStep
+
+REPEATS_MIN: Final = 5
+DURATION_NS_MIN: Final = 15_000_000_000
+"""A program may retry for this long before it falls back to something else."""
+_RETRY_CPU_NS: Final = 100_000_000
+"""The CPU time that an SDK may need to send a long request again."""
+_IDLE_CPU_DIVISOR: Final = 10
+"""A command that otherwise uses a tenth of a core is working."""
+_GROWTH_DIVISOR: Final = 20
+"""An agent may add the error to its history, which raises the cost of its call by up to 5 %."""
+_CALLS_MAX: Final = 1_024
+
+
+class FutileRetries:
+    """Counts the refusals since a command last made a new call or did other work."""
+
+    def __init__(self) -> None:
+        self._seen: set[tuple[str, int, int]] = set()
+        self._last: CallStep | None = None
+        self._since_ns = self._since_cpu_ns = self._repeats = 0
+
+    def reset(self) -> None:
+        """Forgets all refusals, because a call was allowed or may be allowed later."""
+        self._seen.clear()
+        self._last = None
+
+    def add(self, step: CallStep, now_ns: int, cpu_ns: int) -> bool:
+        """Records a refusal that is final, and returns whether the command should be stopped."""
+        key = step.call.model, step.call.conversation, _size(step)
+        is_repeat = key in self._seen or self._extends_last(step)
+        if len(self._seen) >= _CALLS_MAX:
+            self._seen.clear()
+        self._seen.add(key)
+        self._last = step
+        self._repeats += 1
+        elapsed_ns = now_ns - self._since_ns
+        allowed_ns = self._repeats * _RETRY_CPU_NS + elapsed_ns // _IDLE_CPU_DIVISOR
+        if not is_repeat or cpu_ns - self._since_cpu_ns > allowed_ns:
+            self._since_ns, self._since_cpu_ns, self._repeats = now_ns, cpu_ns, 0
+            return False
+        return self._repeats >= REPEATS_MIN and elapsed_ns >= DURATION_NS_MIN
+
+    def _extends_last(self, step: CallStep) -> bool:
+        if self._last is None or self._last.call.model != step.call.model:
+            return False
+        return 0 < _size(step) - _size(self._last) <= _size(self._last) // _GROWTH_DIVISOR
+
+
+def _size(step: CallStep) -> int:
+    """Returns a number that grows with the cost of a refused call."""
+    return step.amount.cost_microusd or step.amount.energy_uj
