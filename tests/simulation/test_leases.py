@@ -172,3 +172,16 @@ async def test_energy_limit_holds_if_a_node_is_cut_off_as_it_starts_the_job(worl
     ended = await world.wait(job, via=b)
     assert (ended.cause, ended.node) == ("energy_max", "b")
     assert sum(attempt.slot.burned for attempt in job.attempts) <= 10 * J
+
+
+@simulated
+async def test_late_heartbeat_from_before_a_power_failure_is_not_taken_for_a_copy(world):
+    a, _ = await funded_cluster(world, "ab")
+    world.nats.delay("a", outbound_s=10)
+    await asyncio.sleep(5)
+    world.nats.delay("a")
+    a.lose_power()
+    await a.start()
+    await asyncio.sleep(2 * PAST_LEASE_S)
+    assert (await world.wait(await world.submit(a, "job", SHORT))).outcome == "finished"
+    assert (await a.client.nodes())["a"].state == "up"

@@ -74,7 +74,7 @@ class LeaseManager:
         self.is_shutting_down = False
         self.rival: NodeRow | None = None
         self.is_duplicate = False
-        self._has_joined = False
+        self._has_joined = self._has_rival_renewed = False
         self._pending_heartbeats: dict[int, tuple[int, int]] = {}
         """The send time and the connection of each unconfirmed heartbeat."""
         self._sent_beats: deque[int] = deque(maxlen=BEATS_MAX)
@@ -122,7 +122,9 @@ class LeaseManager:
         if is_same_copy and not (row.is_up and self._has_joined):
             return
         if row.id == self._id and row.is_up and (self._has_joined or self.rival is not None):
-            self.is_duplicate = True
+            # One heartbeat that this machine sent before it rebooted may still arrive.
+            self.is_duplicate |= self._has_joined or self._has_rival_renewed
+            self._has_rival_renewed = True
         self.rival, self._lease_deadline_ms = row, -1
 
     def _confirm(self, sent_ms: int, connection: int) -> None:
