@@ -63,3 +63,19 @@ async def test_submission_that_is_repeated_before_its_node_rejoins_runs_once(wor
     await drain(b, on=False)
     await asyncio.sleep(60)
     assert len(job.attempts) == 1
+
+
+@simulated
+async def test_process_id_is_not_published_before_it_is_committed(world):
+    (a,) = await world.cluster("a")
+    a.compile_s = 1
+    job = world.define(a, "job", Script((Compute(2),)), restart="lost")
+    submission = asyncio.create_task(attempted(world.send(job)))
+    await asyncio.sleep(0.5)
+    a.disk.is_full = True
+    await asyncio.sleep(40)
+    assert submission.done()
+    a.crash_engine()
+    a.disk.is_full = False
+    await a.start()
+    assert (await world.wait(job)).outcome == "finished"

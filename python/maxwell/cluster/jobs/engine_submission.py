@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
@@ -11,6 +12,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
 
 UNWRITABLE: Final = "MX2007"
+_COMMIT_POLL_S: Final = 1.0
 
 
 async def latest_pid(engine: EngineClient, name: str, *, awaits_admission: bool = False) -> int:
@@ -30,10 +32,12 @@ async def submit_attempt(
 ) -> ProcessWatch:
     """Starts a process and watches it. `earlier_pid` is its name's `latest_pid` beforehand."""
     name = request.processes[0].name
-    try:
-        return await engine.submit(request)
-    except MaxwellError as error:
-        if error.code != UNWRITABLE or await latest_pid(engine, name) in (0, earlier_pid):
-            raise
-    # The engine could not commit the process, but keeps it and runs it once the disk has space.
-    return await engine.watch(name)
+    while True:
+        try:
+            return await engine.submit(request)
+        except MaxwellError as error:
+            if error.code != UNWRITABLE or await latest_pid(engine, name) in (0, earlier_pid):
+                raise
+        # The engine could not commit the process, but keeps it and runs it once the disk has space.
+        # Until then, a crash would reuse its ID. Repeating a submission adds no second process.
+        await asyncio.sleep(_COMMIT_POLL_S)
