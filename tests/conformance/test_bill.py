@@ -20,7 +20,7 @@ def test_plain_streamed_and_concurrent_calls(mode):
     assert result.statuses == [200] * 12
     assert len(result.invoice.lines) == 12
     assert all(ANSWER in call["text"] for call in result.run.events("call")[:3])
-    for text in ("overrun", "truncated", "joules unknown", "no model call", "bypass"):
+    for text in ("overrun", "truncated", "default estimate", "no model call", "bypass"):
         assert text not in result.summary.replace(str(mode.root), "")
 
 
@@ -96,20 +96,14 @@ def test_energy_above_the_energy_limit_is_an_overrun(mode):
 
 
 @pytest.mark.extended
-def test_model_without_energy_data_is_served_under_a_dollar_limit(mode):
+def test_model_without_energy_data_gets_a_default_estimate_under_an_energy_limit(mode):
     plan = [chat(model="o3"), steps.embedding(["hi"])]
-    result = mode.run(Job(plan, funds="100kJ", spend_max="0.50USD")).verify("finished")
+    result = mode.run(Job(plan, energy_max="100kJ")).verify("finished")
     assert result.statuses == [200, 200]
-    assert not any(model.get("energy_source") for model in result.record["models"])
-    assert "joules unknown" in result.summary
-
-
-@pytest.mark.extended
-def test_model_without_energy_data_is_rejected_under_an_energy_limit(mode):
-    job = Job([chat(model="o3")], spend_max="0.50USD", energy_max="100kJ")
-    result = mode.run(job).verify("finished")
-    assert result.statuses == [400]
-    assert result.invoice.lines == []
+    assert all(int(model["energy_uj"]) for model in result.record["models"])
+    assert {model["energy_source"][:16] for model in result.record["models"]} == {
+        "default estimate"
+    }
 
 
 @pytest.mark.extended

@@ -30,9 +30,10 @@ def test_bill_equals_the_invoice(fields):
         assert s.invoice.lines[0].output_tokens == 16
 
 
-def test_every_prompt_is_reserved():
+@pytest.mark.parametrize(("prompts", "suffix"), [(400, ""), (10, "x" * 1_000)])
+def test_every_prompt_is_reserved(prompts, suffix):
     with session(10_000) as s, pytest.raises(openai.APIStatusError, match="402"):
-        s.run.openai().completions.create(model=MODEL, prompt=["a"] * 400)
+        s.run.openai().completions.create(model=MODEL, prompt=["a"] * prompts, suffix=suffix)
 
 
 @pytest.mark.parametrize("path", ["/tokenize", "/detokenize", "/v1/tokenize", "/v1/tokenize-text"])

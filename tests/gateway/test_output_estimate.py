@@ -47,6 +47,16 @@ def test_job_cannot_hide_output_in_a_tool_call_or_by_not_reading():
     assert stalled.tokens(notice_s=1) == 9 * TOKENS_PER_S
 
 
+def test_bedrock_chunk_counts_only_its_text():
+    delta = {"type": "content_block_delta", "delta": {"type": "text_delta", "text": "word"}}
+    payload = json.dumps({"bytes": base64.b64encode(json.dumps(delta).encode()).decode()}).encode()
+    header = b"\x0b:event-type\x07\x00\x05chunk"
+    prelude = (16 + len(header) + len(payload)).to_bytes(4) + len(header).to_bytes(4) + bytes(4)
+    estimate = estimate_after(0)
+    estimate.add(prelude + header + payload + bytes(4))
+    assert estimate.tokens() == 4
+
+
 def test_stream_shows_its_searches():
     search = {"type": "response.web_search_call.in_progress"}
     assert estimate_after(60, search, search).searches() == 2
@@ -62,6 +72,7 @@ def test_stream_shows_its_searches():
         ("gemini-2.5-flash", True, False),
         ("gemini-2.5-pro", True, True),
         ("gpt-5", True, True),
+        ("gpt-5.2-chat-latest", True, False),
         ("magistral-medium", True, True),
         ("next-years-model", True, True),
     ],

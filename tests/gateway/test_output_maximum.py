@@ -98,3 +98,22 @@ def test_any_error_is_read(text, header):
     error = token_limit_error(text, dict.fromkeys(names, header))
     assert (error is None) == ("token" not in text)
     assert error is None or all(number is None or number >= 0 for number in error[1:])
+
+
+def test_maximum_from_an_error_text_is_never_trusted_to_bound_the_reply(monkeypatch):
+    def chat(request):
+        if request.number == 1:
+            raise ApiError(400, "Failed to download /max_tokens at most 300.png")
+        return openai_api.chat(request)
+
+    monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", chat)
+    with session(50_000, output_tokens=16_000) as s:
+        assert [s.call("chat").status_code for _ in range(2)] == [200, 200]
+    assert s.invoice.lines[1].output_tokens == 300
+
+
+def test_alias_does_not_inherit_its_targets_own_maximum(tmp_path):
+    (tmp_path / "tariff.toml").write_text('"gpt-4.1" = { model = "gpt-4o" }')
+    with session(5_000_000, tariff=tmp_path / "tariff.toml") as s:
+        s.call("chat", model="gpt-4.1")
+    assert s.last_body["max_tokens"] == 16_384

@@ -135,3 +135,33 @@ def test_invoice_stays_within_the_limit_under_faults(seed):
             pass
     assert None in statuses
     assert s.invoice.total_microusd <= s.billed_microusd
+
+
+def test_echoed_instructions_do_not_count_as_output(monkeypatch):
+    def echo(request):
+        return openai_api.create_response(request) | {"instructions": PROMPT}
+
+    monkeypatch.setitem(openai_api.ROUTES, "/responses", echo)
+    with session(5_000_000, disconnect=True) as s:
+        s.call("responses", model="gpt-5", instructions=PROMPT, service_tier="default")
+    (record,) = s.records()
+    generated = 1_000 + record.duration_ns * 250 // 10**9
+    assert 0 < s.billed_microusd - s.invoice.total_microusd < 2_000 + 10 * generated
+
+
+def test_stream_that_is_abandoned_before_it_begins_frees_its_funds(provider, start):
+    purse = Purse(None, 1_000_000)
+    body = {"model": "gpt-4o", "stream": True, "messages": [{"role": "user", "content": "hold"}]}
+    with start(purse, {"MAXWELL_GATEWAY_CANCEL": "openai"}) as run:
+        provider.abandon_call(run.gateway, body)
+        wait_until(lambda: purse.reserved == NOTHING)
+        (bill,) = run.close()
+    assert (bill.estimated, bill.reserve_charged) == (1, 0)
+
+
+def test_complete_reply_that_is_not_json_is_no_provider_fault(monkeypatch):
+    monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", lambda _: {"text": "\ud83d"})
+    with session() as s:
+        s.call("chat", maximum=1_000)
+    assert not s.records()[0].failed
+    assert s.billed_microusd > 10_000

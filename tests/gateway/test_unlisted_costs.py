@@ -7,6 +7,8 @@ import pytest
 
 from maxwell.gateway import published_rates
 from maxwell.gateway.model_rate_lookup import Tariff
+from maxwell.gateway.model_request import ModelRequest
+from maxwell.gateway.protocols.bedrock import inspect_headers
 from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, cost_labels, omitted_costs
 from support.provider import anthropic_api, gemini_api, media_api, openai_api
 
@@ -139,6 +141,25 @@ def test_prices_that_differ_from_the_package(model, provider, address, usd, sear
     prices, now = Tariff({}, "").terms(model, provider, address).prices, datetime.now(UTC)
     assert float(prices.cost_microusd({"input_tokens": 1}, {}, now)) == float(usd)
     assert prices.search_microusd(now, is_preview=False) == search_microusd
+
+
+@pytest.mark.parametrize(
+    ("is_invoke", "body", "header", "billed"),
+    [
+        (False, None, "flex", None),
+        (False, "flex", None, "flex"),
+        (False, "flex", "priority", "priority"),
+        (True, "flex", None, None),
+        (True, None, "flex", "flex"),
+        (True, "flex", "priority", "priority"),
+    ],
+)
+def test_bedrock_tier_in_the_wrong_place_gives_no_discount(is_invoke, body, header, billed):
+    request = ModelRequest(body={}, model="m", input_tokens=1)
+    request.context = {"service_tier": body} if body else {}
+    headers = {"X-Amzn-Bedrock-Service-Tier": header} if header else {}
+    inspect_headers(request, headers, is_invoke=is_invoke)
+    assert request.context.get("service_tier") == billed
 
 
 def test_pinned_prices_have_a_date_and_grow_old():

@@ -136,8 +136,8 @@ def test_cli_prints_model_bill(provider: Provider) -> None:
     assert "1 call, 1,000 tokens in, 500 out" in model
     assert "(ecologits" in model
     assert "0.00045 USD (genai-prices" in model
-    omission = "not counted: the energy of 1,000 input tokens, which ecologits ignores"
-    assert f"maxwell: {omission}" in lines
+    assert "within a factor of 7" in model
+    assert "not counted:" not in done.stderr
 
 
 @pytest.mark.parametrize("input_energy", ["", ', input_energy = "0 J"'], ids=["unset", "zero"])
@@ -202,7 +202,7 @@ def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_truncated_stream_is_charged_its_reservation(provider: Provider) -> None:
+def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
             list(ask("cut 3", stream=True))
@@ -212,7 +212,7 @@ def test_truncated_stream_is_charged_its_reservation(provider: Provider) -> None
     done = run(provider, code, budget="100 kJ", spend_max="1 USD")
     (bill,) = done.bill.models
     assert (bill.calls, bill.reserve_charged) == (1, 1), done.stderr
-    assert bill.cost_microusd > 300
+    assert 0 < bill.cost_microusd == bill.unconfirmed_microusd < 300
     assert done.bill.request_credits == bill.energy_uj > 0
     assert done.report.conservation_ok
 
@@ -245,7 +245,7 @@ def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_
         parent.send_signal(signal.SIGKILL)
     facts = "\n".join(explain_unfinished(tmp_path / "events.jsonl", "agent").what_happened)
     assert "gpt-4o-mini: 2 calls, 1,000 tokens in, 500 out" in facts
-    assert "1 without usage data, charged the reserved amount" in facts
+    assert "1 without usage data (" in facts
 
 
 @pytest.mark.parametrize(

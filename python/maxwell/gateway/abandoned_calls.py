@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.model_request import ModelRequest
-    from maxwell.gateway.stream_parser import UsageTracker
+    from maxwell.gateway.response_reader import StreamReader
     from maxwell.gateway.upstream import Upstream
 
 _DISCONNECT_POLL_S: Final = 0.2
@@ -29,10 +29,10 @@ def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
 
 
 async def close_when_abandoned(
-    request: web.BaseRequest, reply: aiohttp.ClientResponse, watch: UsageTracker
+    request: web.BaseRequest, reply: aiohttp.ClientResponse, reader: StreamReader
 ) -> None:
     """Closes the provider's stream after the client's, unless only its usage remains."""
-    while not watch.state.finished:
+    while not reader.state.finished:
         if is_disconnected(request):
             reply.close()
             return
@@ -48,6 +48,7 @@ async def timeout_when_abandoned(
     A client that is still connected has a longer timeout, whether or not it announces one.
     """
     loop = asyncio.get_running_loop()
+    poll_s = timeout_s / _POLLS_PER_TIMEOUT or _DISCONNECT_POLL_S
     async with asyncio.timeout(None) as scope:
 
         def check() -> None:
@@ -55,9 +56,9 @@ async def timeout_when_abandoned(
             if silent_s() >= timeout_s and is_disconnected(request):
                 scope.reschedule(0)
             else:
-                timer = loop.call_later(timeout_s / _POLLS_PER_TIMEOUT, check)
+                timer = loop.call_later(poll_s, check)
 
-        timer = loop.call_later(timeout_s, check)
+        timer = loop.call_later(timeout_s + poll_s, check)
         try:
             yield
         finally:

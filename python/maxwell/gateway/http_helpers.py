@@ -102,6 +102,11 @@ def client_headers(response: ClientResponse, redactor: KeyRedactor) -> CIMultiDi
     )
 
 
+def is_framed(response: ClientResponse) -> bool:
+    """Returns whether a response marks its end, so that a dropped connection raises an error."""
+    return "Content-Length" in response.headers or "Transfer-Encoding" in response.headers
+
+
 async def read_request(request: web.BaseRequest) -> bytes:
     """Reads the client's request body into memory, and decompresses it.
 

@@ -25,7 +25,7 @@ from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
-from maxwell.gateway.protocols.bedrock import inspect_headers, reject_surcharges
+from maxwell.gateway.protocols.bedrock import Invoke, inspect_headers, reject_surcharges
 from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
@@ -181,7 +181,7 @@ class JobServer:
             route.api, data, route.model, request.headers.get("Content-Type", "")
         )
         if upstream.name == BEDROCK:
-            inspect_headers(parsed, request.headers)
+            inspect_headers(parsed, request.headers, is_invoke=isinstance(route.api, Invoke))
         admit_features(parsed, upstream.name, account, caps_energy=self._setup.caps_energy)
         needs_price = account.requires[1]
         if upstream.name == BEDROCK and needs_price:

@@ -8,18 +8,18 @@ from typing import Final
 _OUTPUT_MAX: Final = (
     (r"gpt-3\.5|gpt-4-(?:turbo|.*preview)|gpt-4o-2024-05-13", 4_096),
     (r"gpt-4(?:-0\d+)?$|deepseek-chat$", 8_192),
-    (r"gpt-4o|gpt-audio|gpt-5.*-chat", 16_384),
+    (r"gpt-4o|gpt-audio|gpt-5(?:\.[1-6])?-chat", 16_384),
     (r"gpt-4\.1|gpt-4-32k", 32_768),
     (r"o[134](?:-|$)", 100_000),
     (r"gpt-5-pro", 272_000),
     (r"gpt-(?:5(?:\.[1-6])?|6(?:\.[1-3])?)(?:-|$)", 128_000),
     (r"claude-[a-z]+-4[-.]5", 64_000),
-    (r"claude-[a-z]+-(?:4[-.][6-8]|5)", 128_000),
-    (r"gemini-(?:2\.5|3)", 65_536),
+    (r"claude-[a-z]+-(?:4[-.][6-8]|5(?:[-.][1-6])?)(?:-\d{8})?$", 128_000),
+    (r"gemini-(?:2\.5|3(?:\.[1-8])?)-", 65_536),
 )
 """The longest response of each family. Patterns must not match future versions."""
 _NEVER_REASONS: Final = re.compile(
-    r"(?:ft:)?gpt-(?:3\.5|4)|gpt-5.*-chat|chatgpt-4o|gpt-audio|gemini-(?:1|2\.0)(?!.*thinking)"
+    r"(?:ft:)?gpt-(?:3\.5|4)|gpt-5-chat|chatgpt-4o|gpt-audio|gemini-(?:1|2\.0)(?!.*thinking)"
     r"|deepseek-chat$|(?:meta[-.])?llama|gemma-?[123]|mi[nx](?:is)?tral|codestral|babbage|davinci"
 )
 _REASONS_ON_REQUEST: Final = re.compile(

@@ -146,7 +146,7 @@ class Tariff:
             output_max,
             is_user_priced=bool(alias),
             is_published=prices not in (None, _LOCAL),
-            own_output_max=None if is_local else output_max,
+            own_output_max=None if is_local or alias else output_max,
             name=model,
         )
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
@@ -191,7 +191,9 @@ class Tariff:
                 entry.ignores_input,
             )
             terms = terms._replace(joules=joules)
-        return terms._replace(output_max=entry.output_tokens_max or terms.output_max)
+        if entry.output_tokens_max:
+            terms = terms._replace(output_max=entry.output_tokens_max, own_output_max=None)
+        return terms
 
 
 def metered_rates(core_power_mw: int) -> ModelRates:

@@ -70,6 +70,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         thinking_tokens: the client's thinking budget, which is part of the output.
         is_reasoning_off: whether the request asks for no reasoning.
         has_unstreamed_output: whether the provider may bill output that is not in the response.
+        is_stream: whether the body asks for a stream.
+        echoed_bytes: the size of the settings that the response repeats.
         choices: the number of completions requested.
         attempts: additional passes that may be billed.
         context: settings that affect the price, such as `service_tier`.
@@ -100,6 +102,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     thinking_tokens: int = 0
     is_reasoning_off: bool = False
     has_unstreamed_output: bool = False
+    is_stream: bool = False
+    echoed_bytes: int = 0
     choices: int = 1
     attempts: list[Attempt] = []
     context: dict[str, str] = {}
@@ -162,6 +166,7 @@ def parse_request(
             "that Maxwell serves with --model can be proved",
         )
     request = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    request.is_stream = body.get("stream") is True
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
         request.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
         for ttl in ("1h", "12h"):

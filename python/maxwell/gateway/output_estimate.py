@@ -7,6 +7,9 @@ import time
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
+from maxwell.gateway import aws_event_stream
 from maxwell.gateway.providers import GEMINI
 
 if TYPE_CHECKING:
@@ -17,9 +20,10 @@ TOKENS_PER_S: Final = 250
 _FASTER_PROVIDERS: Final = {GEMINI: 500, "groq": 3_000, "cerebras": 3_000}
 _SEARCHES_PER_S: Final = 1
 _BYTES_PER_TOKEN: Final = 4
+_BODY_BYTES_PER_TOKEN: Final = 3
 _TEXT: Final = re.compile(
     rb'"(?:content|text|delta|arguments|partial_json|thinking|reasoning|reasoning_content|refusal'
-    rb'|response|input|data|bytes)": ?"((?>[^"\\]++|\\.)*+)"'
+    rb'|response|input|data)": ?"((?>[^"\\]++|\\.)*+)"'
     rb'|"(?:args|arguments)": ?(\{.*)'
 )
 """Matches generated text. Gemini and Ollama send a tool's arguments as an object."""
@@ -79,13 +83,15 @@ class OutputEstimate:
         """Records that the response is a stream, which shows text as it is generated."""
         self._is_streamed = True
 
-    def on_body(self, size_bytes: int) -> None:
-        """Records the size of a response that is not a stream."""
-        self._body_bytes = size_bytes
+    def on_body(self, size_bytes: int, echoed_bytes: int) -> None:
+        """Records the size of a response that is not a stream, and of the request's part in it."""
+        self._body_bytes = size_bytes and max(1, size_bytes - echoed_bytes)
 
     def add(self, event: bytes) -> None:
         """Counts the generated text and the web searches in a stream event other than an error."""
         self._heard_at = self._clock()
+        if aws_event_stream.is_message(event):
+            event = msgspec.json.encode(aws_event_stream.message_data(event))
         if _REPEATS_TEXT.search(event, 0, _HEAD_BYTES):
             return
         size = sum(len(text or arguments) for text, arguments in _TEXT.findall(event))
@@ -110,7 +116,9 @@ class OutputEstimate:
             unseen_s = min(unseen_s, self.blocked_s + buffered_s)
         unseen = ceil(self._tokens_per_s * (unseen_s + notice_s))
         seen = self._text_bytes
-        return max(seen, self._body_bytes, seen // _BYTES_PER_TOKEN + unseen)
+        return max(
+            seen, self._body_bytes // _BODY_BYTES_PER_TOKEN, seen // _BYTES_PER_TOKEN + unseen
+        )
 
     def searches(self) -> int | None:
         """Returns the most web searches that can have started; None if all may have."""

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import aiohttp
-import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -18,25 +17,21 @@ from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import (
     client_headers,
+    is_framed,
     read_response,
     relayed_response,
     traceparent,
 )
-from maxwell.gateway.job_limits import hold_bytes, is_disconnected, release_bytes
-from maxwell.gateway.json_values import as_object, as_objects, decode, is_too_complex
+from maxwell.gateway.job_limits import is_disconnected
 from maxwell.gateway.loops.replies import Reply
-from maxwell.gateway.offload import is_large, offload, offload_if_large
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.reservation import Reserved, Reserver
+from maxwell.gateway.response_reader import StreamReader, read_body
 from maxwell.gateway.stream_parser import (
     STREAM_TYPES,
-    Splitter,
     TooLong,
-    UsageTracker,
-    splitter_for,
 )
-from maxwell.gateway.token_count_cache import ENTRIES_MAX
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.model_bill import CallRecord
 
@@ -52,10 +47,6 @@ if TYPE_CHECKING:
 
 DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
-_EVENTS_PER_TURN: Final = 256
-"""Stream events to process before other calls get a turn."""
-_PASSES_MAX: Final = 100
-"""Pricing is slow, so a response that reports more passes counts as one without usage."""
 
 
 class Call:
@@ -94,6 +85,8 @@ class Call:
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
         self._is_settled = False
+        self._awaits_cancellable_stream = False
+        """Whether closing the connection stops a request whose response has not begun."""
         self._is_sent = True
         """False while no provider can be working on the request."""
 
@@ -141,13 +134,19 @@ class Call:
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
         except (aiohttp.ClientError, TimeoutError) as error:
-            if self._is_sent and self._has_stopped(error):
+            if self._awaits_cancellable_stream and is_disconnected(self._request):
+                await self._settle_cancelled(StreamState(), may_count=True)
+            elif self._is_sent and self._has_stopped(error):
                 await self._settle_broken(StreamState())
             if isinstance(error, TimeoutError):
                 text = f"timed out waiting for a response from {address}"
                 raise Refusal("silent", text) from error
             text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
             raise Refusal("unreachable", text) from error
+        except asyncio.CancelledError:  # The job has ended.
+            if self._awaits_cancellable_stream:
+                await self._settle_cancelled(StreamState(), may_count=False)
+            raise
         finally:
             if not (self._is_settled or self._is_sent):
                 self._settle_unbilled()
@@ -167,10 +166,14 @@ class Call:
                 self._body.limit,
             )
             self._is_sent = True
+            self._awaits_cancellable_stream = self._parsed.is_stream and can_cancel(
+                self._upstream, self._parsed
+            )
             async with self._timeout():
                 reply = await self._upstream.send(
                     self._request, self._path, data, is_extra=self._is_probe, is_paid=True
                 )
+            self._awaits_cancellable_stream = False
             async with reply:
                 self._record = replace(self._record, status=reply.status)
                 if reply.status == 200:
@@ -191,8 +194,8 @@ class Call:
         return not isinstance(error, aiohttp.ClientResponseError)  # Its headers were unreadable.
 
     def _timeout(self) -> AbstractAsyncContextManager[None]:
-        timeout_s, silent_s = self._upstream.read_timeout_s, self._estimate.output.silent_s
-        return timeout_when_abandoned(self._request, timeout_s, silent_s)
+        timeout_s = 0 if self._awaits_cancellable_stream else self._upstream.read_timeout_s
+        return timeout_when_abandoned(self._request, timeout_s, self._estimate.output.silent_s)
 
     async def _read(self, reply: aiohttp.ClientResponse) -> bytes:
         try:
@@ -200,7 +203,8 @@ class Call:
                 return await read_response(reply)
         finally:
             if reply.status < 300:
-                self._estimate.output.on_body(reply.content_length or reply.content.total_bytes)
+                size_bytes = reply.content_length or reply.content.total_bytes
+                self._estimate.output.on_body(size_bytes, self._parsed.echoed_bytes)
 
     async def _on_response_complete(self) -> None:
         """Lets a meter take its last reading before the call is settled."""
@@ -209,8 +213,11 @@ class Call:
         await self._on_response_complete()
         state = StreamState()
         if reply.status < 300 or b'"usage' in body:
-            state = await offload_if_large(body, lambda: self._condense(self._read_body(body)))
-        state.failed |= reply.status >= 300
+            state = await read_body(self._api, self._parsed, body)
+        is_cut = not (is_framed(reply) or state.usage or self._parsed.is_media) and (
+            not body.rstrip().endswith((b"}", b"]"))
+        )
+        state.failed |= reply.status >= 300 or is_cut
         if self._is_sent:
             await self._settle_ended(state)
         elif not (state.usage and self._settle_reported(state)):
@@ -221,81 +228,48 @@ class Call:
             raise Refusal("unreachable", f"{self._upstream.address} redirects to {location[:200]}")
         return relayed_response(reply, body, redactor)
 
-    def _read_body(self, body: bytes) -> StreamState:
-        value = decode(body)
-        payload = as_object(value)
-        # Without a length, a body that the provider has broken off is just invalid JSON.
-        is_cut = value is None and not (self._parsed.is_media or is_too_complex(body))
-        state = StreamState(payload, finished=True, complete=True, failed=is_cut)
-        state.read_error(payload)
-        state.reply.read(payload)
-        if not payload:
-            # Without `alt=sse`, Gemini streams one JSON array.
-            for event in as_objects(value):
-                state.read_error(event)
-                self._api.read_event(state, event)
-                state.reply.read(event)
-        return state
-
-    def _condense(self, state: StreamState) -> StreamState:
-        """Replaces a complete response with its usage, so that a child process can return it.
-
-        Raises:
-            TooLong: the response is incomplete, and the part that has been kept is large.
-        """
-        if not state.complete:
-            if is_large(msgspec.json.encode(state.response)):
-                raise TooLong
-            return state
-        usage = self._api.read_usage(self._parsed, state.response)
-        if usage is None or len(usage.passes) > _PASSES_MAX:
-            return replace(state, response={})
-        stored = dict(list(usage.stored.items())[-ENTRIES_MAX:])
-        return replace(state, response={}, usage=replace(usage, stored=stored))
-
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
         client = self._client = self._open_client(reply)
-        watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
-        self._estimate.output.on_stream()
+        output, redactor = self._estimate.output, self._upstream.redactor
+        reader = StreamReader(self._api, self._parsed, reply.content_type, output, redactor)
         canceller = None
         if can_cancel(self._upstream, self._parsed):
-            canceller = asyncio.create_task(close_when_abandoned(self._request, reply, watch))
+            canceller = asyncio.create_task(close_when_abandoned(self._request, reply, reader))
         try:
             async with self._timeout():
-                await self._relay_events(reply, client, watch)
+                await self._relay_events(reply, client, reader)
         except (aiohttp.ClientError, TimeoutError) as error:
             if canceller is not None and is_disconnected(self._request):
-                await self._settle_cancelled(watch.state, may_count=True)
+                await self._settle_cancelled(reader.state, may_count=True)
             if self._has_stopped(error):
-                await self._settle_broken(watch.state)
+                await self._settle_broken(reader.state)
             client.abort()
         except (TooLong, Refusal):
             client.abort()
         except asyncio.CancelledError:  # The job has ended.
-            if watch.state.failed:
-                await self._settle_broken(watch.state, may_count=False)
+            if reader.state.failed:
+                await self._settle_broken(reader.state, may_count=False)
             elif canceller is not None:
-                await self._settle_cancelled(watch.state, may_count=False)
+                await self._settle_cancelled(reader.state, may_count=False)
             raise
         finally:
             if canceller is not None:
                 canceller.cancel()
-            if not self._settle_reported(watch.state):
-                self._settle_unknown(failed=watch.state.failed)
+            if not self._settle_reported(reader.state):
+                self._settle_unknown(failed=reader.state.failed)
         await client.close()
         return client.response
 
     async def _relay_events(
-        self, reply: aiohttp.ClientResponse, client: ClientStream, watch: UsageTracker
+        self, reply: aiohttp.ClientResponse, client: ClientStream, reader: StreamReader
     ) -> None:
-        events = splitter_for(reply.content_type)
         await client.open()
         async for chunk in reply.content.iter_any():
-            forwarded = await self._process_chunk(chunk, events, watch)
-            if watch.state.complete:
+            forwarded = await reader.feed(chunk)
+            if reader.state.complete:
                 await self._on_response_complete()
-                await self._settle_ended(watch.state)
+                await self._settle_ended(reader.state)
             started_at = time.monotonic()
             try:
                 await client.write(forwarded)
@@ -303,9 +277,11 @@ class Call:
                 self._estimate.output.blocked_s += time.monotonic() - started_at
             if client.disconnected_s > DRAIN_TIMEOUT_S:
                 return
-        await client.write(await self._process_event(events.rest(), watch))
+        await client.write(await reader.finish())
         await self._on_response_complete()
-        await self._settle_ended(watch.state)
+        if is_framed(reply) and not (reader.state.finished or reader.state.failed):
+            reader.state.error_kind = "incomplete"  # The request may have filtered its end out.
+        await self._settle_ended(reader.state)
 
     def _open_client(self, reply: aiohttp.ClientResponse) -> ClientStream:
         headers = client_headers(reply, self._upstream.redactor)
@@ -317,41 +293,15 @@ class Call:
         client = self._open_client(reply)
         try:
             await client.open()
-            async for chunk in reply.content.iter_any():
-                await client.write(chunk)
-                if is_disconnected(self._request):
-                    break
+            async with self._timeout():
+                async for chunk in reply.content.iter_any():
+                    await client.write(self._upstream.redactor.body(chunk))
+                    if is_disconnected(self._request):
+                        break
         except (aiohttp.ClientError, TimeoutError):
             client.abort()
         await client.close()
         return client.response
-
-    async def _process_chunk(self, chunk: bytes, events: Splitter, watch: UsageTracker) -> bytes:
-        """Returns the bytes to forward.
-
-        Raises:
-            TooLong: an event is too long, or the job has too much data buffered.
-        """
-        if not hold_bytes(len(chunk)):
-            raise TooLong
-        forwarded: list[bytes] = []
-        for event in events.feed(chunk):
-            forwarded.append(await self._process_event(event, watch))
-            release_bytes(len(event))
-            if len(forwarded) % _EVENTS_PER_TURN == 0:
-                await asyncio.sleep(0)
-        return b"".join(forwarded)
-
-    async def _process_event(self, event: bytes, watch: UsageTracker) -> bytes:
-        if is_large(event):
-            forwarded, watch.state = await offload(
-                lambda: (watch.process_event(event), self._condense(watch.state))
-            )
-        else:
-            forwarded = watch.process_event(event)
-        if not watch.state.failed:
-            self._estimate.output.add(event)
-        return self._upstream.redactor.body(forwarded, is_error=watch.state.failed)
 
     async def _settle_ended(self, state: StreamState) -> None:
         """Settles a call whose response the provider has ended without a transport error."""

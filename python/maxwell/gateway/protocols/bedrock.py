@@ -21,6 +21,7 @@ from maxwell.gateway.protocols.base import (
     inspect_tools,
     read_integer,
 )
+from maxwell.gateway.surcharges import is_standard
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -35,6 +36,7 @@ _COUNT_KEYS: Final = ("messages", "system", "toolConfig", "additionalModelReques
 _TEXT_FORMATS: Final = ("csv", "html", "md", "txt")
 _NOVA_LIMIT: Final = "max_new_tokens"
 _OPTIMIZED: Final = "optimized"
+_DISCOUNTED_TIER: Final = "flex"
 _GUARDRAIL: Final = "a guardrail"
 _PLAIN_COUNTS: Final = (
     ("inputTokenCount", "outputTokenCount"),
@@ -50,10 +52,15 @@ def model_name(identifier: str) -> str:
     return identifier[match.end() :] if match else identifier
 
 
-def inspect_headers(request: ModelRequest, headers: Mapping[str, str]) -> None:
+def inspect_headers(request: ModelRequest, headers: Mapping[str, str], *, is_invoke: bool) -> None:
     """Reads the priced options that `InvokeModel` has in headers, and `Converse` in its body."""
-    if tier := headers.get("X-Amzn-Bedrock-Service-Tier"):
-        request.context.setdefault("service_tier", tier)
+    tier = headers.get("X-Amzn-Bedrock-Service-Tier")
+    # An option in the wrong place may be ignored, so it must not lower the price.
+    if is_invoke and request.context.get("service_tier") == _DISCOUNTED_TIER:
+        del request.context["service_tier"]
+    is_dearer = tier != _DISCOUNTED_TIER and not is_standard(tier or "")
+    if tier and (is_dearer or (is_invoke and "service_tier" not in request.context)):
+        request.context["service_tier"] = tier
     if headers.get("X-Amzn-Bedrock-PerformanceConfig-Latency") == _OPTIMIZED:
         request.context["speed"] = _OPTIMIZED
     if "X-Amzn-Bedrock-GuardrailIdentifier" in headers:

@@ -35,6 +35,7 @@ _COUNT_KEYS: Final = (
     "conversation", "input", "instructions", "model", "parallel_tool_calls", "personality",
     "previous_response_id", "reasoning", "text", "tool_choice", "tools", "truncation",
 )  # fmt: skip
+_ECHOED_KEYS: Final = ("instructions", "text", "tools")
 _STORED_REASONING_TOKENS: Final = 32_768
 """Token count assumed for a stored reasoning item that the gateway has not seen."""
 _COMPACTED_TOKENS_MAX: Final = 8_192
@@ -43,7 +44,9 @@ _EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
 _TOOL_UNITS: Final = {"web_search_call": "web_searches", "file_search_call": "storage_searches"}
 _CACHE_HIT_KEYS: Final = ("prompt_cache_hit_tokens", "num_cached_tokens")
 """DeepSeek's and Mistral's names for cached input."""
+_COMPLETION_MODEL: Final = re.compile(r"gpt-3\.?5-turbo-instruct|davinci|babbage")
 _COMPLETION_TOKENS_DEFAULT: Final = 16
+"""The default maximum of those models. Other servers may have none."""
 _IMAGE_MODEL_DEFAULT: Final = "gpt-image-1"
 _COST_USD_MAX: Final = 1e6
 _TICKS_PER_USD: Final = 10**10
@@ -144,23 +147,28 @@ class Completions(Chat):
         stated = {key: body[key] for key in _CHAT_LIMITS if key in body}
         # Local servers take -1 or null for "no limit".
         requested = [read_integer(stated, key, minimum=-1) for key in stated]
-        if all(tokens is not None and tokens >= 0 for tokens in requested):
-            default = 0 if stated else _COMPLETION_TOKENS_DEFAULT
-            request.output_tokens = max(filter(None, requested), default=default)
+        if not stated and _COMPLETION_MODEL.search(request.model):
+            request.output_tokens = _COMPLETION_TOKENS_DEFAULT
+        elif stated and all(tokens is not None and tokens >= 0 for tokens in requested):
+            request.output_tokens = max(filter(None, requested), default=0)
         prompts = as_list(body.get("prompt"))
         count = max(1, sum(type(prompt) is not int for prompt in prompts))
         samples = [read_integer(body, key, maximum=CHOICES_MAX) or 1 for key in ("n", "best_of")]
         request.choices = count * max(samples)
         request.is_batch = count > 1
+        request.input_tokens += (count - 1) * (len(as_text(body.get("suffix")).encode()) + 1)
         request.has_unstreamed_output = samples[1] > samples[0]
         _count_token_ids(request, prompts)
         _request_stream_usage(request)
 
     def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `max_tokens`, and the other limit parameters that the client has used."""
+        stated = {key: request.body[key] for key in _CHAT_LIMITS if key in request.body}
         tokens = 0 if request.output_tokens == 0 else tokens
-        keys = ("max_tokens", *(key for key in _CHAT_LIMITS if key in request.body))
-        return request.body | dict.fromkeys(keys, tokens)
+        return request.body | {
+            key: value if value is not None and 0 < value < tokens else tokens
+            for key, value in ({"max_tokens": None} | stated).items()
+        }
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Returns None, because no endpoint counts a prompt without a chat template."""
@@ -183,6 +191,7 @@ class Responses(ApiAdapter):
             is_preview = "preview" in search["type"] and request.model.startswith("gpt-4")
             request.search = WebSearch(uses, is_adjustable=self.has_limit, is_preview=is_preview)
         _inspect_generation(request, body.get("input"), tools)
+        request.echoed_bytes = len(msgspec.json.encode([body.get(key) for key in _ECHOED_KEYS]))
         for tool in tools:
             if tool.get("type") == "image_generation":
                 name = as_text(tool.get("model")) or _IMAGE_MODEL_DEFAULT
@@ -324,7 +333,8 @@ def _inspect_generation(request: ModelRequest, content: object, tools: object) -
             request.input_kinds += (f"input_{medium}_mtok",)
             request.output_kinds += (f"output_{medium}_mtok",)
     effort = body.get("reasoning_effort") or as_object(body.get("reasoning")).get("effort")
-    request.is_reasoning_off = effort == "none"
+    budget = body.get("thinking") or as_object(body.get("reasoning")).get("max_tokens")
+    request.is_reasoning_off = effort == "none" and not budget
     request.has_unstreamed_output = bool(body.get("prediction"))  # Rejected tokens are billed.
     # OpenRouter and LiteLLM extensions.
     request.thinking_tokens = max(
