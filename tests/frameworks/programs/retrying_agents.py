@@ -54,8 +54,8 @@ def run(number):
             try:
                 answer = ask(history, number % 3)
                 break
-            except Exception as error:
-                if attempt == ATTEMPTS or "402" in str(error):
+            except Exception:
+                if attempt == ATTEMPTS:
                     raise
         history += [answer, f"Result of step {step}: " + "def f(x): return x + 1\n" * 30]
 
