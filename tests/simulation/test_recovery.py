@@ -127,3 +127,35 @@ async def test_retry_that_the_engine_lost_is_not_confused_with_the_attempt_befor
     await world.until(lambda: not b.is_up)
     await b.start()
     assert (await world.wait(job)).exit_code == 0
+
+
+@simulated
+async def test_energy_limit_spans_several_crashes(world):
+    (a,) = await world.cluster("a", budget="10 kJ", is_member=False)
+    terms = {"kind": "command", "restart": "always", "funds": "30 J", "energy_max": "30 J"}
+    job = await world.submit(a, "job", Script((Compute(10**5),)), **terms)
+    for _ in range(2):
+        await asyncio.sleep(2)
+        a.crash_engine()
+        await a.start()
+    await asyncio.sleep(30)
+    assert len(job.attempts) == 3
+    assert (await world.status(job)).cause == "energy_max"
+
+
+@simulated
+async def test_kill_does_not_end_a_finished_job_again_after_a_rollback(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a, b)
+    job = await world.submit(a, "job", Script((Compute(0.1),)))
+    backup = world.nats.snapshot()
+    await drain(a, on=False)
+    await world.wait(job)
+    await asyncio.sleep(10)
+    world.nats.partition("a")
+    world.nats.rollback(backup)
+    await asyncio.sleep(2)
+    await attempted(world.kill(job, via=b))
+    world.nats.heal("a")
+    await asyncio.sleep(30)
+    assert (await world.wait(job, via=b)).outcome == "finished"

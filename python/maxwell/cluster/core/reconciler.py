@@ -293,10 +293,13 @@ class Reconciler:
             cache.attempts, cache.to_restore, self.assignment.queued, self.queue.held
         )
 
+    def is_restoring(self, now_ms: int) -> bool:
+        """Returns whether peers may still replace rows that a rollback has made outdated."""
+        return now_ms < self._recovery_until_ms or not self.leases.is_store_verified
+
     def may_assign(self, now_ms: int) -> bool:
         """Returns whether this node may claim waiting jobs, or offer them to peers."""
-        is_current = now_ms >= self._recovery_until_ms and self.leases.is_store_verified
-        return is_current and self._is_responsive()
+        return not self.is_restoring(now_ms) and self._is_responsive()
 
     def _reconcile_job(self, name: str, now_ms: int, actions: list[Action]) -> None:
         cache = self._cache

@@ -113,7 +113,8 @@ class JobKiller:
         deadline_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
         while member.now_ms() < deadline_ms:
             try:
-                await member.write(WriteJob(ended_row, reconciler.revision_of(row.name)))
+                if not reconciler.is_restoring(member.now_ms()):
+                    await member.write(WriteJob(ended_row, reconciler.revision_of(row.name)))
             except NodeError as error:
                 error.message += f": {row.name!r} was not killed"
                 raise
