@@ -60,6 +60,7 @@ def check_repeating_job(mode):
     result.verify("bankrupt", "spend_max")
     assert set(result.statuses[1:]) == {402}
     assert len(result.statuses) < 100
+    assert "kept repeating" in result.record["reason"]
 
 
 @pytest.mark.extended

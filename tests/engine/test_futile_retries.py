@@ -29,11 +29,11 @@ def same(_):
 @pytest.mark.parametrize(
     ("call_at", "options", "stop_s"),
     [
-        (same, {}, 18),
-        (same, {"interval_s": 0.03125, "cores": 1}, 15.03125),
+        (same, {}, 32),
+        (same, {"interval_s": 0.03125, "cores": 1}, 30.03125),
         (same, {"interval_s": 10}, 60),
-        (lambda n: (n % 3, 300_000), {}, 22),
-        (lambda n: (n, 300_000 + 50 * n), {}, 18),
+        (lambda n: (n % 3, 300_000), {}, 36),
+        (lambda n: (n, 300_000 + 50 * n), {}, 32),
     ],
 )
 def test_retry_loop_is_stopped(call_at, options, stop_s):

@@ -51,6 +51,18 @@ def test_broken_call_costs_its_counted_input_and_its_output(api, stream, fault):
     assert 0.9 < broken.used.energy_uj / whole.used.energy_uj < 1.05
 
 
+def test_empty_opening_chunk_is_no_output(monkeypatch):
+    events = [
+        {"choices": [{"delta": {"content": ""}}]},
+        {"error": {"code": "server_is_overloaded"}},
+    ]
+    stream = Stream([data_event(event) for event in events])
+    monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", lambda _: stream)
+    with session() as s:
+        s.call("chat", stream=True)
+    assert s.billed_microusd == 0
+
+
 def test_input_that_nobody_counts_is_estimated_from_its_text(monkeypatch):
     monkeypatch.delitem(openai_api.ROUTES, "/responses/input_tokens")
     with session(2_000_000, disconnect=True) as s:

@@ -30,7 +30,7 @@ _TEXT: Final = re.compile(
 _REPEATS_TEXT: Final = re.compile(
     rb'"type": ?"response\.(?:[\w.]+\.done|created|in_progress|queued|failed)"'
 )
-_STARTS: Final = re.compile(rb'"choices": ?\[\s*\{|"candidates"|output_item|message_?[Ss]tart')
+_STARTS: Final = re.compile(rb'"candidates"|output_item|message_start')
 _BUFFERED: Final = re.compile(rb'tool_use"|"partial_json"|"toolUse"')
 """Matches the events of a tool call, whose arguments Claude streams only one value at a time."""
 _SEARCH: Final = re.compile(

@@ -128,7 +128,7 @@ def _doubts(models: Mapping[str, TariffEntry], source: Source) -> Iterator[tuple
         if name != name.strip():
             yield name, "has no effect: remove the spaces around the name"
         elif "?" in name:
-            yield name, "has no effect: the only wildcard is *"
+            yield name, "matches only a literal ?, because the only wildcard is *"
         elif model and not entry.model and (reason := _tier_mistake(name, priced)):
             yield name, f'has no effect {reason} (if it is a model, add model = "{name[:80]}")'
 

@@ -24,7 +24,7 @@ RULES: Final = {
         "or as soon as the budget runs out. `--energy-max` and `--spend-max` include model "
         "calls and apply across restarts. A command is also bankrupt if a model call exceeds a "
         "limit, if it fails after a refused call, or if it keeps running for 30 seconds after "
-        "exhausting its limit for model calls."
+        "exhausting its limit for model calls, or only repeats a refused call for that long."
     ),
     "out_of_memory": (
         "A command is killed when the combined memory of its processes exceeds `--memory-max`."

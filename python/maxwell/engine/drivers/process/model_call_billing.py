@@ -12,7 +12,7 @@ from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEne
 from maxwell.engine.drivers.process.model_call_hold import CallHold
 from maxwell.engine.drivers.process.model_call_monitor import CallMonitor, success_warning
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
-from maxwell.engine.drivers.process.model_call_retries import FutileRetries
+from maxwell.engine.drivers.process.model_call_retries import REFUSED_NS, FutileRetries
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
@@ -42,8 +42,6 @@ if TYPE_CHECKING:
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
-REFUSED_NS: Final = 30_000_000_000
-"""Time that a command may keep running after its limit for model calls is exhausted."""
 
 
 class CallContext(PurseAccess, Protocol):
@@ -348,7 +346,8 @@ class ModelCalls(PurseOwner):
         if not is_final or self._in_flight or slot is None:
             self._retries.reset()
         elif self._retries.add(step, now_ns, slot.cpu_ns):
-            self._stop_at_ns = now_ns
+            shortfall = f"{self.refusal.shortfall}; the job kept repeating that call"
+            self.refusal, self._stop_at_ns = self.refusal._replace(shortfall=shortfall), now_ns
 
     def _stop_soon(self) -> None:
         if self._stop_at_ns is None:

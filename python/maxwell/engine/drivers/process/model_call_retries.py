@@ -8,8 +8,8 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import CallStep
 
 REPEATS_MIN: Final = 5
-DURATION_NS_MIN: Final = 15_000_000_000
-"""A program may retry for this long before it falls back to something else."""
+REFUSED_NS: Final = 30_000_000_000
+"""Time that a command has to finish, or to fall back to something else, after a refusal."""
 _RETRY_CPU_NS: Final = 100_000_000
 """The CPU time that an SDK may need to send a long request again."""
 _IDLE_CPU_DIVISOR: Final = 10
@@ -46,7 +46,7 @@ class FutileRetries:
         if not is_repeat or cpu_ns - self._since_cpu_ns > allowed_ns:
             self._since_ns, self._since_cpu_ns, self._repeats = now_ns, cpu_ns, 0
             return False
-        return self._repeats >= REPEATS_MIN and elapsed_ns >= DURATION_NS_MIN
+        return self._repeats >= REPEATS_MIN and elapsed_ns >= REFUSED_NS
 
     def _extends_last(self, step: CallStep) -> bool:
         if self._last is None or self._last.call.model != step.call.model:
