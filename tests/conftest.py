@@ -70,9 +70,13 @@ LONG_WAITS = (
 
 FORK_SERVER = ForkServer()
 FORKING_TESTS = tuple(
-    f"tests/{name}/"
-    for name in ("client", "cluster", "conformance", "daemon", "gateway", "race", "runner")
-)
+    f"tests/{name}"
+    for name in (
+        "audit/", "cli/", "client/", "cluster/", "conformance/", "daemon/", "engine/",
+        "faults/test_bad_input", "gateway/", "grants/", "heat/", "inference/", "lab/", "observe/",
+        "outbound/", "proofs/", "race/", "runner/", "security/", "vm/",
+    )
+)  # fmt: skip
 """Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""
 
 

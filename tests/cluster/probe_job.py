@@ -7,7 +7,10 @@ from pathlib import Path
 
 from cluster.nodes import URGENT, Member
 
-LOOP = 'id=$(cat /proc/sys/kernel/random/uuid); while :; do echo "$id" >> "$0"; sleep 0.1; done'
+LOOP = """
+exec 3<> <(:); id=$(cat /proc/sys/kernel/random/uuid)
+while :; do echo "$id" >> "$0"; read -t 0.1 -u 3; done"""
+"""Waits by reading an empty pipe, which costs far less than ten `sleep` processes a second."""
 
 
 class ProbeJob:
@@ -20,7 +23,7 @@ class ProbeJob:
         work = directory / f"{name}.work"
         work.mkdir()
         member.client.submit(
-            ["sh", "-c", LOOP, str(self._file)],
+            ["bash", "-c", LOOP, str(self._file)],
             name=name,
             cwd=work,
             carry=True,
