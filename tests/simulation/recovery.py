@@ -10,6 +10,8 @@ RECOVERY_S = 400
 """The time in which a cluster must finish its work once the faults have stopped."""
 DETECTION_S = 9
 """The time in which a node notices a fault that has just ended, such as a rollback."""
+HANDOVER_S = 2
+"""The time in which a returning node gets its accounts, and its pinned jobs, back."""
 
 
 async def recover(world):
@@ -21,6 +23,7 @@ async def recover(world):
         node.clear_faults()
     await asyncio.sleep(DETECTION_S)
     await asyncio.gather(*(_rejoin(world, node) for node in nodes))
+    await asyncio.sleep(HANDOVER_S)
     for lost in world.nodes.values():
         if all(node.name != lost.name for node in nodes):
             await eventually(world, f"{lost.name} is removed", _remove, nodes[0], lost)
