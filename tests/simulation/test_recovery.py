@@ -159,3 +159,25 @@ async def test_kill_does_not_end_a_finished_job_again_after_a_rollback(world):
     world.nats.heal("a")
     await asyncio.sleep(30)
     assert (await world.wait(job, via=b)).outcome == "finished"
+
+
+@simulated
+async def test_node_does_not_reclaim_a_job_that_ended_before_a_rollback(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    b.compile_s = 2
+    reserved = on_row(world, lambda row: row.state == "reserved", lambda: None)
+    submission = asyncio.create_task(world.submit(a, "job", Script((Compute(1),))))
+    await reserved
+    await asyncio.sleep(0.5)
+    backup = world.nats.snapshot()
+    job = world.jobs["job"]
+    await world.kill(job)
+    await submission
+    await asyncio.sleep(40)
+    world.nats.delay("a", outbound_s=2)
+    world.nats.rollback(backup)
+    await asyncio.sleep(10)
+    world.nats.delay("a")
+    await asyncio.sleep(40)
+    assert (await world.wait(job)).cause == "kill_requested"

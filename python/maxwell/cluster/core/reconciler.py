@@ -324,7 +324,10 @@ class Reconciler:
             attempt = None
         if row is not None and row.state != "ended" and self.has_lease(now_ms):
             if is_owned:
-                self._owned.reconcile(row, attempt, now_ms, actions)
+                # This node may have forgotten a job that has ended, and a peer may restore its row.
+                is_current = attempt is not None or row.epoch == self.leases.epoch
+                if is_current or not self.is_restoring(now_ms):
+                    self._owned.reconcile(row, attempt, now_ms, actions)
             elif self.may_assign(now_ms):
                 self._assign(row, now_ms, actions, is_queued=is_queued)
         cache.flush_amendments(name, actions)
