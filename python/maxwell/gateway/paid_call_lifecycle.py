@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import aiohttp
@@ -199,7 +199,7 @@ class Call:
 
     async def _read(self, reply: aiohttp.ClientResponse) -> bytes:
         try:
-            async with self._timeout():
+            async with nullcontext() if reply.content.is_eof() else self._timeout():
                 return await read_response(reply)
         finally:
             if reply.status < 300:

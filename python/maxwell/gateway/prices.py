@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from decimal import Decimal
 from math import prod
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from genai_prices import Usage
 from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice, PriceVariant, TieredPrices
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 AUDIO_TOKENS_PER_S: Final = 20
 """The most tokens in a second of audio. A price by the hour is reserved at this rate."""
 _ONE: Final = Decimal(1)
+_RESOLVED_MAX: Final = 8
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")
 _LONG_CACHE_WRITE_FACTOR: Final = 2
@@ -34,6 +35,16 @@ _ZERO_COUNTS: Final = dict.fromkeys(
     ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
 )
 """Explicit zero counts, which avoid slow inference of missing counts in `genai-prices`."""
+
+
+class _Resolved(NamedTuple):
+    """The price list for one time and one set of pricing settings."""
+
+    listed: ModelPrice
+    unlisted_tiers: list[tuple[str, Decimal | None]]
+    """Each requested tier that has no listed price, with its price factor."""
+    tier_factor: Decimal
+    location_factor: Decimal
 
 
 class Prices:
@@ -58,6 +69,12 @@ class Prices:
         seller: str = "",
         regional_factor: Decimal = _ONE,
     ) -> None:
+        self._resolved: dict[tuple[object, ...], _Resolved] = {}
+        self._constraints: dict[tuple[str, object], list[Any]] = {}
+        """When each listed value of a pricing setting applies."""
+        for variant in model.price_variants or ():
+            for setting in variant.when.items():
+                self._constraints.setdefault(setting, []).append(variant.constraint)
         self._seller = seller
         self._regional_factor = regional_factor
         self._search_microusd = search_microusd
@@ -78,7 +95,7 @@ class Prices:
         Raises:
             ValueError: the counts contradict each other.
         """
-        listed = self._model.get_prices(at, context)
+        listed, _, factor, location_factor = self._resolve(context, at)
         counts = _ZERO_COUNTS | dict(counts) | {"web_searches": 0}
         long_writes = counts.pop("cache_write_12h_tokens", 0)
         if long_writes > counts["cache_write_tokens"]:
@@ -90,32 +107,32 @@ class Prices:
                 for kind in ("cache_write_12h_mtok", "cache_write_mtok")
             )
             cost += long_writes * (long - short)
-        factor = self._tier_factor(context, at)
         if factor < 1:  # Gemini's discount does not apply to cache reads.
             cached_rate = self._rate(listed, "cache_read_mtok", counts["input_tokens"])
             cost += counts["cache_read_tokens"] * cached_rate * (1 / factor - 1)
-        return cost * factor * self._location_factor(context)
+        return cost * factor * location_factor
 
     def lists(self, setting: str, tier: str, at: datetime) -> bool:
         """Returns whether the price list has an entry for a service tier or speed."""
         return any(
-            variant.when.get(setting) == tier
-            and (variant.constraint is None or variant.constraint.active(at))
-            for variant in self._model.price_variants or ()
+            constraint is None or constraint.active(at)
+            for constraint in self._constraints.get((setting, tier), ())
         )
 
     def unpriced_tiers(self, context: Mapping[str, str], at: datetime) -> list[str]:
         """Returns the service tier and speed in `context` whose price has no known bound."""
-        return [tier for tier, factor in self._unlisted_tiers(context, at) if factor is None]
+        return [
+            tier for tier, factor in self._resolve(context, at).unlisted_tiers if factor is None
+        ]
 
     def labels(self, context: Mapping[str, str], at: datetime) -> list[str]:
         """Returns the bill's notes on how a cost differs from the list price."""
-        regional = [f"regional endpoint at {self._regional_factor} × list price"]
-        return regional * (self._regional_factor != 1) + [
+        region = self._regional_factor
+        return ([f"regional endpoint at {region} × list price"] if region != 1 else []) + [
             omission_label(f"any surcharge for the tier {tier[:40]!r}")
             if factor is None
             else f"{tier} tier at an upper bound of {factor} × list price"
-            for tier, factor in self._unlisted_tiers(context, at)
+            for tier, factor in self._resolve(context, at).unlisted_tiers
         ]
 
     def search_microusd(self, at: datetime, *, is_preview: bool) -> Decimal:
@@ -143,32 +160,36 @@ class Prices:
             context: settings that change the price.
             at: the time of the request.
         """
-        listed = self._model.get_prices(at, context)
+        listed, _, factor, location_factor = self._resolve(context, at)
         read, written = (
             max(self._rate(listed, kind, input_tokens) for kind in names)
             for names in ((*kinds[0], "cache_read_mtok"), kinds[1])
         )
         fee = self._rate(listed, "requests_kcount", input_tokens) * 1_000
-        factor = self._tier_factor(context, at) * self._location_factor(context)
+        factor *= location_factor
         return (read * input_tokens + fee) * factor, written * factor
 
-    def _unlisted_tiers(
-        self, context: Mapping[str, str], at: datetime
-    ) -> list[tuple[str, Decimal | None]]:
-        """Returns each tier in `context` that has no listed price, with its price factor."""
+    def _resolve(self, context: Mapping[str, str], at: datetime) -> _Resolved:
+        """Returns the prices that apply. Finding them is slow, and they change by the minute."""
+        key = (at.replace(second=0, microsecond=0), *context.items())
+        if (resolved := self._resolved.get(key)) is not None:
+            return resolved
         tiers = ((setting, context.get(setting, "")) for setting in TIER_SETTINGS)
-        return [
+        unlisted = [
             (tier, tier_factor(self._seller, setting, tier))
             for setting, tier in tiers
             if self._seller and not (is_standard(tier) or self.lists(setting, tier, at))
         ]
-
-    def _tier_factor(self, context: Mapping[str, str], at: datetime) -> Decimal:
-        return prod((factor or _ONE for _, factor in self._unlisted_tiers(context, at)), start=_ONE)
-
-    def _location_factor(self, context: Mapping[str, str]) -> Decimal:
         is_us = context.get("inference_geo", "").lower() == "us"
-        return self._regional_factor * (_US_INFERENCE_FACTOR if is_us else 1)
+        if len(self._resolved) >= _RESOLVED_MAX:
+            self._resolved.clear()
+        resolved = self._resolved[key] = _Resolved(
+            self._model.get_prices(at, context),
+            unlisted,
+            prod((factor or _ONE for _, factor in unlisted), start=_ONE),
+            self._regional_factor * (_US_INFERENCE_FACTOR if is_us else 1),
+        )
+        return resolved
 
     def _rate(self, listed: ModelPrice, kind: str, input_tokens: int) -> Decimal:
         """Returns USD per million tokens, which equals micro-dollars per token."""

@@ -123,7 +123,7 @@ class Upstream:
         if facts.deployed:
             deployed = self.listed(facts.deployed)
             terms = deployed if terms.joules.is_default else deployed._replace(joules=terms.joules)
-        return terms._replace(output_max=facts.output_max or terms.output_max)
+        return terms._replace(output_max=facts.output_max) if facts.output_max else terms
 
     def chat_keys(self, model: str) -> list[tuple[str, ...]]:
         """Returns candidate parameter names for a chat output token limit, in retry order."""
