@@ -13,7 +13,7 @@ _NEVER_S: Final = 3_600
 
 
 class TokenLimitError(NamedTuple):
-    """What an error says about a token limit. None means that it does not say.
+    """The figures in a token rate limit error. None means that the error omits one.
 
     Attributes:
         is_too_large: whether waiting cannot help.
