@@ -74,7 +74,7 @@ FORKING_TESTS = tuple(
     for name in (
         "audit/", "cli/", "client/", "cluster/", "conformance/", "daemon/", "engine/",
         "faults/test_bad_input", "gateway/", "grants/", "heat/", "inference/", "lab/", "observe/",
-        "outbound/", "proofs/", "race/", "runner/", "security/", "vm/",
+        "outbound/", "proofs/", "race/", "runner/", "security/",
     )
 )  # fmt: skip
 """Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""

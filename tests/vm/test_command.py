@@ -139,7 +139,7 @@ def test_sigcont_continues_a_command_that_stopped_itself(tmp_path):
 
 def test_closed_output_ends_the_command_with_sigpipe(tmp_path):
     with running("exec yes", tmp_path, stderr=subprocess.PIPE) as process:
-        assert process.stdout.readline() == b"y\n"
+        assert process.stdout.readline() == b"y\n", process.stderr.read()
         process.stdout.close()
         assert b"SIGPIPE" in process.stderr.read()
 
