@@ -177,3 +177,12 @@ def test_complete_reply_that_is_not_json_is_no_provider_fault(monkeypatch):
         s.call("chat", maximum=1_000)
     assert not s.records()[0].failed
     assert s.billed_microusd > 10_000
+
+
+@APIS
+def test_complete_stream_without_usage_is_no_provider_fault(api):
+    with session(omit_usage=True, output_tokens=1_000) as s:
+        s.call(api, maximum=1_000, stream=True)
+    (record,) = s.records()
+    assert (record.failed, record.estimated, record.counted) == (False, False, False)
+    assert s.billed_microusd >= s.invoice.total_microusd

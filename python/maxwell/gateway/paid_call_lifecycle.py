@@ -305,7 +305,7 @@ class Call:
 
     async def _settle_ended(self, state: StreamState) -> None:
         """Settles a call whose response the provider has ended without a transport error."""
-        if state.failed or not state.finished:
+        if state.failed or not (state.finished or state.complete):
             await self._settle_broken(state)
         elif not self._settle_reported(state):
             self._settle_unknown(failed=False)
