@@ -142,7 +142,9 @@ def test_invoice_stays_within_the_limit_under_faults(seed):
         for _ in range(60)
     ]
     with session(random.choice([50_000, 200_000])) as s, ThreadPoolExecutor(4) as pool:
-        statuses = list(pool.map(lambda one: attempt(s, *one[:3], stream=one[3]), calls))
+        # Depending on their order, the other calls can spend the limit before any stream breaks.
+        statuses = [attempt(s, "chat", directive(disconnect=True), 300, stream=True)]
+        statuses += pool.map(lambda one: attempt(s, *one[:3], stream=one[3]), calls)
         while s.call("chat", directive(output_tokens=16_000)).status_code == 200:
             pass
     assert None in statuses
