@@ -48,7 +48,7 @@ def cancel(run, path=CHAT, text="9000 stall", **more):
 
 
 def test_a_pool_stays_concurrent_after_its_first_round():
-    with ThreadPoolExecutor(20) as pool, limited(5_000_000) as (provider, run):
+    with ThreadPoolExecutor(20) as pool, limited(8_000_000) as (provider, run):
         provider.release(holds_more=True)
         calls = pool.map(lambda _: call(run), range(20))
         wait_until(lambda: len(run.gateway._waiting) + provider.waiting == 20)
@@ -60,7 +60,7 @@ def test_a_pool_stays_concurrent_after_its_first_round():
         provider.release(holds_more=False)
         assert set(calls) == {200}
         (bill,) = run.close()
-    assert min(provider.maxima[20:]) > 10_000
+    assert min(provider.maxima[20:]) >= 16_384
     assert bill.truncated == 0
 
 
@@ -91,6 +91,17 @@ def test_shares_are_longer_than_earlier_responses():
         assert call(run, 20_000) == 200
         assert set(pool.map(lambda _: call(run), range(10))) == {200}
     assert min(provider.maxima) >= 29_999
+
+
+def test_calls_wait_rather_than_share_too_little():
+    with ThreadPoolExecutor(10) as pool, limited(500_000) as (provider, run):
+        for _ in range(2):
+            provider.release(holds_more=True)
+            calls = pool.map(lambda _: call(run), range(10))
+            wait_until(lambda: len(run.gateway._waiting) + provider.waiting == 10)
+            provider.release(holds_more=False)
+            assert set(calls) == {200}
+    assert min(provider.maxima) >= 16_384
 
 
 def test_cancelled_stream_stops_and_is_estimated():

@@ -179,7 +179,7 @@ class Reserve(msgspec.Struct, tag="reserve"):
     """Provisional record, billed if the gateway exits before settling."""
     mode: ReserveMode = "final"
     enough: Amount | None = None
-    """If the call may share the funds with concurrent calls, the smallest share worth taking."""
+    """If the call states no output maximum, the smallest share of the funds worth taking."""
     useful: Amount | None = None
     """The cost bound with room for a response of the usual length; None means `most`."""
 

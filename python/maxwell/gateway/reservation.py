@@ -11,7 +11,6 @@ import msgspec
 
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.job_limits import has_concurrent_request
 from maxwell.gateway.json_values import as_list
 from maxwell.gateway.large_requests import with_body
 from maxwell.gateway.model_request import HIDDEN_TOKENS, likely_input_tokens, parse_request
@@ -31,6 +30,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 
+SHARE_TOKENS_MIN: Final = 16_384
+"""A call waits for funds rather than share them and get a lower output limit than this."""
 _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
 """Higher-priced values that a provider account may default to if a request omits the setting."""
 _INPUT_SHARE_DIVISOR: Final = 5
@@ -116,10 +117,11 @@ class Reserver:
             digests = partial(prefix_digests, history_key=self._api.history_key)
             self._digests = await with_body(self._parsed, digests)
         reason = ""
+        takes_share = self._parsed.output_tokens is None and self._api.has_limit
         async for bound, shortest, mode, tier in self._offers():
             most = bound.amount(bound.longest)
             useful = self._useful(bound, shortest)
-            enough = useful if self._takes_share() else None
+            enough = self._useful(bound, max(shortest, SHARE_TOKENS_MIN)) if takes_share else None
             granted = await budget_client.reserve(
                 purse, most, bound.amount(shortest), record, mode, enough, useful
             )
@@ -154,11 +156,6 @@ class Reserver:
         if self._input_tokens > _COUNT_FROM_TOKENS and not self._is_counted:
             await self._tighten_input()
         return self._bound(self._account_default()) if is_bound or self._is_counted else None
-
-    def _takes_share(self) -> bool:
-        """Returns whether the call shares the funds with concurrent calls."""
-        is_open_ended = self._parsed.output_tokens is None and self._api.has_limit
-        return is_open_ended and has_concurrent_request(self._request)
 
     def _useful(self, bound: CostBound, shortest: int) -> Amount:
         """Returns the cost bound with room for a response of the usual length."""
