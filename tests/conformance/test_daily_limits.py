@@ -1,6 +1,7 @@
 """An account's jobs and grants share its daily limit, which only the operator can change."""
 
 import json
+import math
 import signal
 import time
 
@@ -11,10 +12,24 @@ from conformance.deployment import Deployment, cli, output_of
 from conformance.job import Job
 from conformance.modes import NodeMode
 from conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
+from conformance.test_guest_api import ScriptJob
 from support.program import await_true
+from support.reasoning_provider import serving
 
 DAY_S = 86_400
 SCENARIO_S = 180
+OPEN_ENDED_CALL = """
+import json, os, time, urllib.request
+
+open({start!r} + "." + str(os.getpid()), "w").close()
+while not os.path.exists({start!r}):
+    time.sleep(0.05)
+urllib.request.urlopen(urllib.request.Request(
+    os.environ["OPENAI_BASE_URL"] + "/chat/completions",
+    json.dumps(dict(model="gpt-5", messages=[dict(role="user", content="100")])).encode(),
+    dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
+)).read()
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -77,6 +92,25 @@ def test_jobs_share_the_limit_across_a_crash(private_mode):
     verify_refused(mode.run(cents(4)))
     mode.home.request("account", "limit", "team", "none")
     mode.run(cents(2)).verify("finished")
+
+
+@pytest.mark.extended
+@only("node")
+def test_jobs_without_an_output_maximum_call_at_once(private_mode, tmp_path):
+    mode, start = private_mode(), tmp_path / "start"
+    open_team(mode, "--spend-max", "1.2USD/day")
+    with serving() as provider:
+        provider.release(holds_more=True)
+        script = OPEN_ENDED_CALL.format(start=str(start))
+        terms = {"environ": provider.environ, "funds": "1kJ", "account": "team"}
+        runs = [mode.start(ScriptJob(script=script, services=(), **terms)) for _ in range(3)]
+        await_true("the jobs are running", lambda: len(list(tmp_path.glob("start.*"))) == 3)
+        start.touch()
+        await_true("their calls are in flight", lambda: provider.waiting == 3)
+        provider.release(holds_more=False)
+        assert [mode.wait(run).record["outcome"] for run in runs] == ["finished"] * 3
+    assert min(provider.maxima) >= 16_384
+    assert int(team(mode)["spent_today_microusd"]) == sum(map(math.ceil, provider.invoice))
 
 
 @pytest.mark.slow

@@ -51,7 +51,7 @@ def test_a_pool_stays_concurrent_after_its_first_round():
     with ThreadPoolExecutor(20) as pool, limited(8_000_000) as (provider, run):
         provider.release(holds_more=True)
         calls = pool.map(lambda _: call(run), range(20))
-        wait_until(lambda: len(run.gateway._waiting) + provider.waiting == 20)
+        wait_until(lambda: len(run.gateway.calls.waiting) + provider.waiting == 20)
         provider.release(holds_more=False)
         assert set(calls) == {200}
         provider.release(holds_more=True)
@@ -70,7 +70,7 @@ def test_a_call_that_waits_for_funds_is_reported():
         first = pool.submit(call, run)
         wait_until(lambda: provider.waiting == 1)
         second = pool.submit(call, run)
-        wait_until(lambda: run.gateway._waiting_since_ns)
+        wait_until(lambda: run.gateway.calls.needs_retry)
         provider.release(holds_more=False)
         assert (first.result(), second.result()) == (200, 200)
         (bill,) = run.close()
@@ -98,7 +98,7 @@ def test_calls_wait_rather_than_share_too_little():
         for _ in range(2):
             provider.release(holds_more=True)
             calls = pool.map(lambda _: call(run), range(10))
-            wait_until(lambda: len(run.gateway._waiting) + provider.waiting == 10)
+            wait_until(lambda: len(run.gateway.calls.waiting) + provider.waiting == 10)
             provider.release(holds_more=False)
             assert set(calls) == {200}
     assert min(provider.maxima) >= 16_384

@@ -30,7 +30,9 @@ class Workload:
                 steps.append(Sleep(rng.choice((0.3, 1.0, 4.0))))
             if may_call and rng.random() < 0.6:
                 price = Amount(rng.randint(1, 20) * 100_000, rng.randint(1, 20) * 1_000)
-                steps.append(Call(price, price + Amount(500_000, 10_000), rng.uniform(0.1, 2)))
+                share = price + Amount(100_000, 2_000) if price.cost_microusd % 2_000 else None
+                bound = price + Amount(500_000, 10_000)
+                steps.append(Call(price, bound, rng.uniform(0.1, 2), share))
         exit_codes = rng.choice([(0,), (0,), (0,), (1, 0), (1,)])
         return Script(tuple(steps), exit_codes, ignores_sigterm=rng.random() < 0.2)
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.insufficient_funds_message import refusal_text
-from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.gateway.billing_ipc import Reserve
-    from maxwell.records.energy_cost_pair import Amount
+    from maxwell.gateway.concurrent_shares import Funds
+    from maxwell.gateway.shared_limits import LimitMember
     from maxwell.records.model_bill import CallStep
 
 
@@ -17,28 +19,36 @@ class PurseOwner:
     """Default gateway hooks, for a budget that is neither shared nor persisted.
 
     The gateway calls them from the thread that calls `GatewayProcess.poll`.
+
+    Attributes:
+        shared_limits: the limits that other jobs' calls draw on as well.
+        retries_calls: whether the owner calls `Gateway.serve` for the calls that wait. Otherwise
+            every `GatewayProcess.poll` does.
     """
+
+    shared_limits: Sequence[LimitMember] = ()
+    retries_calls = False
 
     def requires_energy(self) -> bool:
         """Returns whether models need an energy estimate even when a dollar limit is set."""
         return False
 
-    def held_elsewhere(self) -> Amount:
-        """Returns the amount that other processes have reserved from the same funding source.
+    def own_room(self) -> Funds:
+        """Returns what a call could reserve if `shared_limits` did not apply."""
+        return None, None
 
-        A model call that does not fit in the budget may wait for these reservations to be released.
-        """
-        return NOTHING
+    def on_served(self) -> None:
+        """Called when the job's waiting calls may have changed."""
 
     def holds(self, request: Reserve) -> bool:
-        """Returns whether a call must be neither granted nor refused yet. Asked at every poll."""
+        """Returns whether a call must be neither granted nor refused yet. Asked at every retry."""
         del request
         return False
 
     def is_committed(self) -> bool:
         """Returns whether all reservations so far are durably stored.
 
-        The gateway delays reserved calls until then. Call `GatewayProcess.poll` after committing.
+        The gateway delays reserved calls until then, and asks again at every retry.
         """
         return True
 

@@ -13,12 +13,10 @@ from __future__ import annotations
 import shutil
 import socket
 import tempfile
-from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
-from msgspec.structs import astuple
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.billing_ipc import (
@@ -42,19 +40,20 @@ from maxwell.gateway.billing_ipc import (
     write,
 )
 from maxwell.gateway.budget_hooks import PurseOwner
-from maxwell.gateway.concurrent_shares import Concurrency, scaled_down
+from maxwell.gateway.call_admission import CallAdmission, available
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.providers import BEDROCK, OPENAI
 from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
-from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.gateway.budget import Purse, Reservation
+    from maxwell.gateway.budget import Purse
     from maxwell.gateway.gateway_process import GatewayProcess
+    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import ModelBill
 
 SUB_BUDGETS_MAX: Final = 1_000
@@ -83,6 +82,7 @@ class Gateway:
         guest_port: The port at which such a program reaches the gateway.
 
     Attributes:
+        calls: The calls that are waiting or in flight.
         number: The job's number in `process`, after `start`.
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
@@ -117,11 +117,7 @@ class Gateway:
         self.listener: socket.socket | None = None
         self._socket_directory: Path | None = None
         self._close_by: float | None = None
-        self._held: dict[int, _InFlightCall] = {}
-        self._waiting: dict[int, Reserve] = {}
-        self._waiting_since_ns: dict[int, int] = {}
-        self._concurrency: dict[int, Concurrency] = {}
-        """By the ID of the budget."""
+        self.calls: Final = CallAdmission(self._purses, self._owner, process.clock)
         self._uncommitted: dict[int, Granted] = {}
         """Reservation replies that are delayed until the reservations are durably stored."""
         self._bill = Bill()
@@ -233,15 +229,20 @@ class Gateway:
     @property
     def in_flight(self) -> int:
         """Number of reserved calls that are not yet settled."""
-        return len(self._held)
+        return len(self.calls.in_flight)
+
+    @property
+    def awaits_commit(self) -> bool:
+        """Whether a call is waiting for its reservation to be persisted."""
+        return bool(self._uncommitted)
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a model call is waiting for funds or for its reservation to be persisted.
+        """Whether a call is waiting for funds or for a commit, and the owner will not retry it.
 
         Neither event makes the process's descriptor readable, so the caller must poll it again.
         """
-        return bool(self._waiting or self._uncommitted)
+        return not self._owner.retries_calls and bool(self.calls.waiting or self._uncommitted)
 
     def serve(self) -> None:
         """Handles the messages in `inbox`, and retries the calls that are waiting."""
@@ -249,6 +250,7 @@ class Gateway:
         for message in inbox:
             self._handle_message(message)
         self._serve_waiting()
+        self._owner.on_served()
 
     def stop(self) -> bool:
         """Cancels the job's calls without blocking; returns whether it is time to `close`."""
@@ -257,7 +259,7 @@ class Gateway:
             self._drop_waiting()
             if self.number != NO_JOB:
                 self.process.send(self.number, Close())
-        return not self._held or self.process.clock.monotonic_s() >= self._close_by
+        return not self.calls.in_flight or self.process.clock.monotonic_s() >= self._close_by
 
     def close(self, *, may_wait: bool = False) -> list[ModelBill]:
         """Ends the job and returns per-model bills.
@@ -273,7 +275,7 @@ class Gateway:
             assert self._close_by is not None
             self.process.receive()
             self.serve()
-            while may_wait and self._held and self.process.wait(self._close_by):
+            while may_wait and self.calls.in_flight and self.process.wait(self._close_by):
                 self.serve()
             self.serve()
             self._charge_unfinished()
@@ -297,23 +299,25 @@ class Gateway:
     def _charge_unfinished(self) -> None:
         """Charges the calls that the process will never settle their full reservation."""
         self._drop_waiting()
-        for number, held in list(self._held.items()):
+        for number, held in list(self.calls.in_flight.items()):
             used = held.funds.amount
             call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
             self._settle(number, call)
 
     def _drop_waiting(self) -> None:
         """Cancels, free of charge, the calls that were never sent to a provider."""
-        self._waiting.clear()
-        self._waiting_since_ns.clear()
+        self.calls.drop_waiting()
         while self._uncommitted:
             number, _ = self._uncommitted.popitem()
-            if held := self._held.get(number):  # An extension's call has already been sent.
+            if held := self.calls.in_flight.get(
+                number
+            ):  # An extension's call has already been sent.
                 self._settle(number, msgspec.structs.replace(held.call, failed=True))
+        self._owner.on_served()
 
     def _settle(self, number: int, call: CallRecord) -> None:
-        held = self._held.pop(number)
-        overrun = held.purse.pay(held.funds, call.used)
+        held = self.calls.in_flight[number]
+        overrun = self.calls.settle(number, call.used)
         self._record_step(
             CallStep("settled", number, held.number, call, call.used, overrun=overrun)
         )
@@ -328,14 +332,14 @@ class Gateway:
             case None:
                 self._charge_unfinished()
             case Closed(unsent=unsent):
-                for number in self._held.keys() & unsent:
-                    call = self._held[number].call
+                for number in self.calls.in_flight.keys() & unsent:
+                    call = self.calls.in_flight[number].call
                     self._settle(number, msgspec.structs.replace(call, failed=True))
                 self._charge_unfinished()
             case Reserve() | Extend() if self._close_by is not None:
                 pass  # The process is about to cancel the call.
             case Reserve() as request:
-                self._waiting[request.id] = request
+                self.calls.add(request)
             case Extend() as request:
                 self._extend(request)
             case Settle(id=number, call=call):
@@ -348,15 +352,15 @@ class Gateway:
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
                 del self._sub_budget_keys[number]
-                self._concurrency.pop(number, None)
+                self.calls.forget_if_closed(number)
             case _:
                 raise AssertionError(f"BUG: unexpected message {message!r}")
 
     def _extend(self, request: Extend) -> None:
         number = request.number
-        held = self._held[number]
-        added = held.purse.extend(held.funds, request.most, least=request.least)
-        left = _available(held.purse)
+        held = self.calls.in_flight[number]
+        added = self.calls.extend(number, request.most, request.least)
+        left = available(held.purse)
         if added is None:
             self._refuse(request.id, held.number, held.call, request.least, left)
         else:
@@ -383,86 +387,29 @@ class Gateway:
         if parent is not None and len(self._purses) <= SUB_BUDGETS_MAX:
             sub_budget = parent.part(request.energy_uj, request.cost_microusd)
         if parent is None or sub_budget is None:
-            self._send(Granted(request.id, None, _available(parent)))
+            self._send(Granted(request.id, None, available(parent)))
             return
         self._last_purse_id += 1
         self._purses[self._last_purse_id] = sub_budget
         self._sub_budget_keys[self._last_purse_id] = request
-        self._send(Granted(request.id, NOTHING, _available(sub_budget), self._last_purse_id))
+        self._send(Granted(request.id, NOTHING, available(sub_budget), self._last_purse_id))
 
     def _serve_waiting(self) -> None:
-        """Grants pending reservations in FIFO order and rejects those the budget cannot cover."""
-        if not self._release_committed():
+        """Answers the requests that need not wait, once earlier reservations are committed."""
+        if not (self._release_committed() and self.calls.waiting):
             return
-        blocked: set[int] = set()
-        demand = self._count_calls()
-        totals: dict[int, tuple[Amount, int]] = {}
-        for request in list(self._waiting.values()):
-            if self._owner.holds(request):
-                if request.mode == "final":
-                    self._waiting_since_ns.setdefault(request.id, self.process.clock.monotonic_ns())
-                else:  # The call asks again, with a tighter bound.
-                    del self._waiting[request.id]
-                    self._waiting_since_ns.pop(request.id, None)
-                    self._send(Granted(request.id, None))
-                continue
-            purse = self._purses.get(request.purse)
-            # Small requests do not overtake a waiting one, which could otherwise starve.
-            must_wait, funds = request.purse in blocked, None
-            if purse is not None and not must_wait:
-                amount = request.most
-                if request.enough is not None and demand[request.purse] > 1:
-                    amount = self._share(request, purse, totals)
-                funds = None if amount is None else purse.reserve(amount)
-                # Lower the output limit further only if no other call may release funds.
-                must_wait = funds is None and self._will_fit(purse, request)
-                if funds is None and not must_wait:
-                    funds = purse.reserve(_scaled_down(request, purse), least=request.least)
-            if must_wait and request.mode != "immediate":
-                blocked.add(request.purse)
-                self._waiting_since_ns.setdefault(request.id, self.process.clock.monotonic_ns())
-                continue
-            del self._waiting[request.id]
-            since_ns = self._waiting_since_ns.pop(request.id, None)
-            delay_ns = 0 if since_ns is None else self.process.clock.monotonic_ns() - since_ns
-            left = _available(purse)
-            if purse is not None and funds is not None:
-                self._held[request.id] = _InFlightCall(request.purse, purse, funds, request.call)
+        for request, amount, left, delay_ns in self.calls.decide(self.number):
+            reply = Granted(request.id, amount, left, delay_ns=delay_ns)
+            if amount is not None:
                 self._record_step(
-                    CallStep("reserved", request.id, request.purse, request.call, funds.amount)
+                    CallStep("reserved", request.id, request.purse, request.call, amount)
                 )
-                self._concurrency[request.purse].on_reserved()
-                if total := totals.get(request.purse):
-                    totals[request.purse] = total[0] + funds.amount, total[1] + 1
-                granted = Granted(request.id, funds.amount, left, delay_ns=delay_ns)
-                self._uncommitted[request.id] = granted
+                self._uncommitted[request.id] = reply
             elif request.mode != "final":
-                self._send(Granted(request.id, None, left, delay_ns=delay_ns))
+                self._send(reply)
             else:
                 self._refuse(request.id, request.purse, request.call, request.least, left)
         self._release_committed()
-
-    def _count_calls(self) -> Counter[int]:
-        """Returns the number of calls in flight or waiting, for each budget with a waiting call."""
-        counts = Counter(request.purse for request in self._waiting.values())
-        if counts:
-            counts.update(held.number for held in self._held.values() if held.number in counts)
-        for number in counts.keys() & self._purses.keys():
-            self._concurrency.setdefault(number, Concurrency()).observe(counts[number])
-        return counts
-
-    def _share(
-        self, request: Reserve, purse: Purse, totals: dict[int, tuple[Amount, int]]
-    ) -> Amount | None:
-        """Returns a concurrent call's share of the funds, or None if it should wait for more.
-
-        `totals` caches the sum and number of each budget's reservations.
-        """
-        number = request.purse
-        if number not in totals:
-            held = [call.funds.amount for call in self._held.values() if call.number == number]
-            totals[number] = sum(held, NOTHING), len(held)
-        return self._concurrency[number].share(request, _available(purse), *totals[number])
 
     def _release_committed(self) -> bool:
         """Sends the replies for persisted reservations; returns whether all have been sent."""
@@ -479,62 +426,3 @@ class Gateway:
             self._bill.add(step.call, cost, step.overrun)
         if self._on_step is not None:
             self._on_step(step)
-
-    def _will_fit(self, purse: Purse, request: Reserve) -> bool:
-        """Returns whether a reservation could succeed once in-flight calls release their funds."""
-        others, minimum = self._held.values(), request.least
-        elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), request, purse)
-        energy_uj = elsewhere.energy_uj + sum(
-            held.funds.amount.energy_uj
-            for held in others
-            if held.purse.energy.source is purse.energy.source
-        )
-        cost_microusd = elsewhere.cost_microusd + sum(
-            held.funds.amount.cost_microusd
-            for held in others
-            if held.purse.cost.source is purse.cost.source
-        )
-        energy, cost = _available(purse)
-        return (energy_uj > 0 or cost_microusd > 0) and (
-            (energy is None or minimum.energy_uj <= energy + energy_uj)
-            and (cost is None or minimum.cost_microusd <= cost + cost_microusd)
-        )
-
-
-class _InFlightCall(NamedTuple):
-    """The reservation and provisional record of an in-flight call."""
-
-    number: int
-    """ID of the budget that pays for the call; 0 is the run's root budget."""
-    purse: Purse
-    funds: Reservation
-    call: CallRecord
-
-
-def _worth_waiting_for(elsewhere: Amount, request: Reserve, purse: Purse) -> Amount:
-    """Returns the funds reserved by other processes that a call should wait for.
-
-    Other processes may always have calls in flight. To avoid starvation, a call waits in only two
-    cases: the free funds are below the call's minimum, or they are below both the call's maximum
-    and the amount that other processes have reserved.
-    """
-    columns = astuple(elsewhere), _available(purse), astuple(request.least), astuple(request.most)
-    return Amount(
-        *(
-            held if available is not None and available < max(minimum, min(maximum, held)) else 0
-            for held, available, minimum, maximum in zip(*columns, strict=True)
-        )
-    )
-
-
-def _scaled_down(request: Reserve, purse: Purse) -> Amount:
-    """Scales a reservation's energy and dollars by the same factor to fit available funds."""
-    energy_uj, cost_microusd = _available(purse)
-    # Leave 1 % of the energy so that the program can process the response.
-    funds = energy_uj and energy_uj * 99 // 100, cost_microusd
-    # The slack makes up for rounding in both bounds.
-    return scaled_down(request.most, request.least, funds, slack=2)
-
-
-def _available(purse: Purse | None) -> tuple[int | None, int | None]:
-    return (0, 0) if purse is None else (purse.energy.room, purse.cost.room)

@@ -189,25 +189,24 @@ class Allowances:
             return "has expired"
         return ""
 
-    def _min_remaining(
-        self, account: str, left: Callable[[Allowance], int | None], withheld: Mapping[str, int]
-    ) -> int | None:
+    def _min_remaining(self, account: str, remaining: Callable[[str], int | None]) -> int | None:
         """Returns the smallest remaining amount across an allowance and its ancestors."""
         if account not in self._by_name:
             return None
-        found = (
-            without_withheld(left(self._by_name[name]), withheld.get(name, 0))
-            for name in self.ancestry(account)
-        )
+        found = map(remaining, self.ancestry(account))
         return min((units for units in found if units is not None), default=None)
 
     # Energy.
 
     def remaining_uj(self, account: str) -> int | None:
         """Returns the energy still available in µJ, or None if the account is not a grant."""
-        return self._min_remaining(
-            account, lambda one: _remaining(one.energy_uj, one.drawn_uj), self.withheld_uj
-        )
+        return self._min_remaining(account, self.own_remaining_uj)
+
+    def own_remaining_uj(self, name: str) -> int | None:
+        """Like `remaining_uj`, but ignores the limits of the allowance's ancestors."""
+        one = self._by_name.get(name)
+        left = None if one is None else _remaining(one.energy_uj, one.drawn_uj)
+        return without_withheld(left, self.withheld_uj.get(name, 0))
 
     def draw(self, account: str, credits: int) -> None:
         """Counts a withdrawal against the grant's limits. Call before moving the credits.
@@ -239,11 +238,13 @@ class Allowances:
 
     def remaining_microusd(self, account: str) -> int | None:
         """Returns the remaining model call budget in microdollars, or None if unlimited."""
-        return self._min_remaining(
-            account,
-            lambda one: _remaining(one.cost_microusd, one.spent_microusd),
-            self.withheld_microusd,
-        )
+        return self._min_remaining(account, self.own_remaining_microusd)
+
+    def own_remaining_microusd(self, name: str) -> int | None:
+        """Like `remaining_microusd`, but ignores the limits of the allowance's ancestors."""
+        one = self._by_name.get(name)
+        left = None if one is None else _remaining(one.cost_microusd, one.spent_microusd)
+        return without_withheld(left, self.withheld_microusd.get(name, 0))
 
     def reserve_cost(self, account: str, microusd: int) -> None:
         """Reserves the maximum cost of a model call.

@@ -41,7 +41,8 @@ class ScriptedGateway(GatewayProcess):
             return
         id_ = next(self._call_ids)
         self._unsent[id_] = number, supervisor.attempt, call
-        self._to_engine(number, Reserve(id_, 0, call.bound, call.bound, _RECORD))
+        least = call.bound if call.share is None else call.price
+        self._to_engine(number, Reserve(id_, 0, call.bound, least, _RECORD, enough=call.share))
 
     def send(self, number, message, attached=None):
         self._node.cells.process.call_later(LATENCY_S, self._on_message, number, message)
@@ -60,6 +61,7 @@ class ScriptedGateway(GatewayProcess):
                 attempt.on_reply(is_refused=True)
                 return
             self._sent[message.id] = pending
+            attempt.granted.append(message.amount)
             self._node.on_call(attempt, call)
             self._node.cells.process.call_later(call.duration_s, self._settle, message.id)
 

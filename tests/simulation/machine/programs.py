@@ -16,11 +16,16 @@ class Sleep(NamedTuple):
 
 
 class Call(NamedTuple):
-    """Calls a model. Reserves `bound`, and costs `price`. A refusal makes the program fail."""
+    """Calls a model. Reserves `bound`, and costs `price`. A refusal makes the program fail.
+
+    If it has a `share`, it states no output maximum: it takes as little as that to let other calls
+    run, or as little as `price` if the limit has no more.
+    """
 
     price: Amount = Amount(2_000_000, 10_000)
     bound: Amount = Amount(3_000_000, 30_000)
     duration_s: float = 1.0
+    share: Amount | None = None
 
 
 class Write(NamedTuple):
@@ -50,6 +55,7 @@ class Attempt:
         cpu_ns: the CPU time that the program has used, billed or not.
         slot: the usage counters that its cell keeps.
         calls: the calls that reached the provider.
+        granted: the amount that each of those calls could reserve.
         reserved: the sum of the bounds of the calls that it asked for.
         exit_code: set once the script has ended by itself.
         is_reported: whether the engine has been told of its end.
@@ -62,7 +68,7 @@ class Attempt:
         self.job, self.node = job, node
         self.pid, self.slot, self.supervisor = 0, None, None
         self.cpu_ns = 0
-        self.calls = []
+        self.calls, self.granted = [], []
         self.reserved = Amount(0, 0)
         self.exit_code = None
         self.is_running, self.is_superseded = True, False

@@ -411,7 +411,7 @@ class ProcessDriver(CommandDriver):
             return
         if entry.calls is not None:
             # Bill the last model call now, before the worker releases the command's balance.
-            entry.calls.gateway.process.poll()
+            self._calls.poll()
             if not entry.calls.gateway.stop():
                 tree.is_over = False
                 self._settling.add(entry.pid)

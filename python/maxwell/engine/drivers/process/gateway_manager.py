@@ -14,13 +14,14 @@ from maxwell.engine.drivers.process.aws_credentials import (
     unrouted_credentials,
 )
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
+from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
 from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
 from maxwell.gateway.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.environment import gateway_key, job_prefix
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from maxwell.engine.core.model_call_interface import CallAccount
@@ -71,6 +72,7 @@ class GatewayManager(Subsystem):
         self.has_budget = has_budget
         self.mode: Mode = mode
         self.gateway_process = process
+        self.scheduler = CallScheduler()
         self.tracing = CallTracing(engine.clock.source, engine.warn)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""
@@ -131,6 +133,7 @@ class GatewayManager(Subsystem):
     def poll(self) -> None:
         """Handles the gateway's messages, then retries the calls that were waiting."""
         self.gateway_process.poll()
+        self.scheduler.run(self.now_ns)
         if self.mode == "node":  # A run reports once, at its end.
             self.tracing.report(self.now_ns)
 
@@ -178,28 +181,6 @@ class GatewayManager(Subsystem):
     def usage_store(self) -> UsageStore:
         """The store that persists each job's usage, so that its limits apply across restarts."""
         return self._engine.usage_store
-
-    def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:
-        """Yields the other processes with calls in flight on the same account or grant."""
-        payer = self.ledger.grants.root_account(entry.config.account)
-        for other, calls in filter(None, map(self._open.get, self.gateway_process.busy)):
-            if (
-                other is not entry
-                and self.ledger.grants.root_account(other.config.account) == payer
-            ):
-                yield calls
-
-    def reserved_by_account(self, entry: ProcessEntry) -> int:
-        """Returns the micro-dollars that other busy processes hold under the same daily limit."""
-        if not self.ledger.has_daily_limit(entry.config.account):
-            return 0
-        payer_of = self.ledger.grants.payer_of
-        payer = payer_of(entry.config.account)
-        return sum(
-            calls.reserved_microusd
-            for other, calls in filter(None, map(self._open.get, self.gateway_process.busy))
-            if other is not entry and payer_of(other.config.account) == payer
-        )
 
     def settle(self, entry: ProcessEntry) -> None:
         """Records a process's spending so far in the ledger."""

@@ -25,16 +25,17 @@ from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
+    from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
     from maxwell.engine.drivers.process.model_call_tracing import CallTracing
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.billing_ipc import Reserve, ServedTransformer
+    from maxwell.gateway.concurrent_shares import Funds
     from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
@@ -51,6 +52,7 @@ class CallContext(PurseAccess, Protocol):
     journal: Journal
     mode: Mode
     gateway_process: GatewayProcess
+    scheduler: CallScheduler
     tracing: CallTracing
     has_budget: bool
     """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
@@ -74,14 +76,6 @@ class CallContext(PurseAccess, Protocol):
         """The store that persists each job's usage, so that its limits apply across restarts."""
         ...
 
-    def peers(self, entry: ProcessEntry) -> Iterable[CallAccount]:
-        """Returns the other processes that have calls in flight and draw on the same account."""
-        ...
-
-    def reserved_by_account(self, entry: ProcessEntry) -> int:
-        """Returns the micro-dollars that other busy processes hold under the same daily limit."""
-        ...
-
 
 class ModelCalls(PurseOwner):
     """Connects one command to the model gateway, bills its calls and enforces its spending limits.
@@ -95,6 +89,8 @@ class ModelCalls(PurseOwner):
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
     """
+
+    retries_calls = True
 
     def __init__(
         self, context: CallContext, entry: ProcessEntry, *, runs_models: bool = False
@@ -146,6 +142,13 @@ class ModelCalls(PurseOwner):
 
         return GatewayAddress(self.gateway.port, self.gateway.socket_path)
 
+    def join_limits(self) -> None:
+        """Starts sharing the limits of the command's account and grants, until `close`."""
+        scheduler = self._context.scheduler
+        self.shared_limits = self.energy.join_limits(scheduler) + self.dollars.join_limits(
+            scheduler
+        )
+
     def prepare(self, now_ns: int) -> None:
         """Starts the gateway's process early for a command that is expected to make calls."""
         if self._is_expected and now_ns >= GATEWAY_START_DELAY_NS:
@@ -158,16 +161,13 @@ class ModelCalls(PurseOwner):
         """Returns whether `energy_max` or a grant limits the energy of calls."""
         return self._is_granted or self._entry.config.energy_max_uj is not None
 
-    def held_elsewhere(self) -> Amount:
-        """Returns how much more a call could reserve if other processes had no calls in flight."""
-        busy = list(self._context.peers(self._entry))
-        return Amount(
-            self.energy.gain(sum(peer.energy.account_held for peer in busy)),
-            self.dollars.shared_gain(
-                sum(peer.reserved_microusd for peer in busy),
-                self._context.reserved_by_account(self._entry),
-            ),
-        )
+    def own_room(self) -> Funds:
+        """Returns what `energy_max` and `spend_max` still allow."""
+        return self.energy.rooms().limit, self.dollars.rooms().limit
+
+    def on_served(self) -> None:
+        """Has the scheduler retry the calls that wait."""
+        self._context.scheduler.track(self.gateway)
 
     def holds(self, request: Reserve) -> bool:
         """Returns whether a call must wait because the command is being paused or stopped."""
@@ -178,7 +178,10 @@ class ModelCalls(PurseOwner):
 
     def is_committed(self) -> bool:
         """Returns whether call reservations are debited from the balance and persisted."""
-        return not self.energy.pending and self._context.usage_store.is_committed(self._entry)
+        context = self._context
+        if self.energy.pending or not context.scheduler.may_commit:
+            return False
+        return context.usage_store.is_committed(self._entry)
 
     def explain(self, refused: CallStep) -> str:
         """Returns the error message for the client of a refused call."""
@@ -270,6 +273,10 @@ class ModelCalls(PurseOwner):
             return
         self._is_closed = True
         self.gateway.close(may_wait=self._context.mode == "command")
+        for member in self.shared_limits:
+            member.close()
+            self._context.scheduler.forget_if_unused(member.limit)
+        self.shared_limits = ()
         entry = self._entry
         if self.gateway.failure is not None:
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
@@ -423,4 +430,5 @@ def open_calls(
         return without_keys(environ) if is_restricted else dict(environ)
     entry.warnings += [text for text in calls.gateway.warnings if text not in entry.warnings]
     entry.calls = calls
+    calls.join_limits()
     return without_keys(environ) | variables

@@ -6,6 +6,7 @@ Both classes implement `maxwell.gateway.budget.Funds`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
 from maxwell.engine.core.spending_limits import (
@@ -14,10 +15,15 @@ from maxwell.engine.core.spending_limits import (
     received_credits,
     shutdown_reserve,
 )
+from maxwell.gateway.concurrent_shares import COST, ENERGY
+from maxwell.gateway.shared_limits import LimitMember, LimitRoom
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
 
 
@@ -51,7 +57,12 @@ class Room(NamedTuple):
     @property
     def usable(self) -> int | None:
         """The smaller of `limit` and `payer`, at least 0; None if neither applies."""
-        return min((max(0, units) for units in self if units is not None), default=None)
+        units = _smaller(self.limit, self.payer)
+        return units and max(0, units)
+
+
+def _smaller(first: int | None, second: int | None) -> int | None:
+    return second if first is None else first if second is None else min(first, second)
 
 
 class _CallFunds(ABC):
@@ -95,12 +106,9 @@ class _CallFunds(ABC):
         """The object that backs these funds: always `self`, since they have no parent budget."""
         return self
 
-    def gain(self, released: int) -> int:
-        """Returns how much more a call could reserve if the payer regained `released` units."""
-        now = self.rooms()
-        if now.payer is None:
-            return 0
-        return (Room(now.limit, now.payer + released).usable or 0) - (now.usable or 0)
+    @abstractmethod
+    def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
+        """Adds the job to each limit that it may share with other jobs."""
 
 
 class CallDollars(_CallFunds):
@@ -116,27 +124,31 @@ class CallDollars(_CallFunds):
         """Returns the micro-dollars that a call may reserve."""
         limit = self._entry.config.spend_max_microusd  # The operator can raise it.
         own = None if limit is None else limit - self._prior_microusd - self.reserved - self.spent
-        return Room(own, self._payer_room())
+        grant = self._ledger.grants.remaining_microusd(self._account)
+        return Room(own, _smaller(grant, self._daily.remaining_microusd(self._payer)))
 
-    def _payer_room(self, grant_released: int = 0, account_released: int = 0) -> int | None:
-        """Returns the amount left under the grant and the daily limit, after some releases."""
-        rooms = (
-            (self._ledger.grants.remaining_microusd(self._account), grant_released),
-            (self._daily.remaining_microusd(self._payer), account_released),
-        )
-        return min((room + more for room, more in rooms if room is not None), default=None)
+    def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
+        """Joins each grant above the job, and the daily limit, which may be set later."""
+        grants = self._ledger.grants
+
+        def member(name: str, remaining: Callable[[], int | None]) -> LimitMember:
+            return LimitMember(
+                scheduler.limit(name, COST),
+                lambda: None if (free := remaining()) is None else LimitRoom(free),
+            )
+
+        members = [
+            member(name, partial(grants.own_remaining_microusd, name))
+            for name in grants.ancestry(self._account)
+        ]
+        daily = partial(self._daily.remaining_microusd, self._payer)
+        return [*members, member(f"{self._payer}/day", daily)]
 
     @property
     def grant_ceiling(self) -> int | None:
         """The grant's allowance for this process's calls, spent or not; None if unlimited."""
         room = self._ledger.grants.remaining_microusd(self._account)
         return None if room is None else max(0, room) + self.reserved + self.spent
-
-    def shared_gain(self, grant_released: int, account_released: int) -> int:
-        """Like `gain`, where more processes share the account's daily limit than the grant."""
-        now = self.rooms()
-        then = Room(now.limit, self._payer_room(grant_released, account_released))
-        return (then.usable or 0) - (now.usable or 0)
 
     def daily_shortfall(self, needed: int) -> str:
         """Describes the account's daily limit if it cannot cover `needed` micro-dollars."""
@@ -217,11 +229,6 @@ class CallEnergy(_CallFunds):
         """Spending to record in the ledger once the worker confirms the pending debit."""
 
     @property
-    def account_held(self) -> int:
-        """The account's credits that are reserved for this process's model calls."""
-        return self._outside_held if self.is_paid else 0
-
-    @property
     def outside_purse(self) -> int:
         """The call energy, spent or reserved, that the process's own balance does not cover."""
         return self.spent - self._unrecorded - self._purse_paid + self._outside_held
@@ -263,9 +270,31 @@ class CallEnergy(_CallFunds):
 
     def _in_account(self, keeps_reserve: bool) -> int:
         credits = self._ledger.balance(self._account) if self._uses_account else 0
-        if keeps_reserve:
-            credits -= (credits + self._outside_held) // SHUTDOWN_DIVISOR
-        return max(0, credits)
+        return self._without_reserve(credits) if keeps_reserve else max(0, credits)
+
+    def _without_reserve(self, credits: int) -> int:
+        return max(0, credits - (credits + self._outside_held) // SHUTDOWN_DIVISOR)
+
+    def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
+        """Joins the account, or each grant above the job, if it pays for calls."""
+        if not (self.is_paid and self._uses_account):
+            return []
+        ledger = self._ledger
+        root = ledger.grants.root_account(self._account)
+
+        def room(name: str) -> LimitRoom | None:
+            credits = ledger.balance(root) if name == root else ledger.grants.own_remaining_uj(name)
+            if credits is None:
+                return None
+            self._purse.settle(self._entry)
+            return LimitRoom(self._without_reserve(credits), self._in_purse(True))
+
+        return [
+            LimitMember(
+                scheduler.limit(name, ENERGY), partial(room, name), lambda: self._outside_held
+            )
+            for name in list(ledger.grants.ancestry(self._account)) or [root]
+        ]
 
     def hold(self, units: int) -> None:
         """Reserves `units` microjoules for a call.

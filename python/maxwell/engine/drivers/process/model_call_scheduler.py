@@ -1,0 +1,88 @@
+"""Retries the model calls that wait, and commits reservations in groups.
+
+A turn of the event loop serves only the jobs that can make progress, however many are waiting.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.shared_limits import SharedLimit
+
+if TYPE_CHECKING:
+    from maxwell.gateway.handle import Gateway
+
+RETRY_NS: Final = 50_000_000
+"""Shortest interval between retries for causes that send no notice, such as a raised limit."""
+
+
+class CallScheduler:
+    """Serves an engine's jobs after the gateway's messages have been handled.
+
+    Attributes:
+        may_commit: false while reservations are being collected for the next commit.
+    """
+
+    def __init__(self) -> None:
+        self.may_commit = False
+        self._limits: dict[tuple[str, int], SharedLimit] = {}
+        self._changed: dict[SharedLimit, None] = {}
+        """The limits whose first waiting call may be able to start."""
+        self._with_queue: dict[SharedLimit, None] = {}
+        self._waiting: dict[int, Gateway] = {}
+        """The jobs with a waiting call, by their number in the gateway."""
+        self._unqueued: dict[int, Gateway] = {}
+        """Those with a call that no shared limit will retry."""
+        self._uncommitted: dict[int, Gateway] = {}
+        self._retry_at_ns = 0
+
+    def limit(self, name: str, dimension: int) -> SharedLimit:
+        """Returns a limit that jobs share, which is created for the first of them."""
+        if (name, dimension) not in self._limits:
+            self._limits[name, dimension] = SharedLimit(name, dimension, self._changed.setdefault)
+        return self._limits[name, dimension]
+
+    def forget_if_unused(self, limit: SharedLimit) -> None:
+        """Drops a limit after its last job has exited."""
+        if not limit.jobs:
+            del self._limits[limit.name, limit.dimension]
+
+    def track(self, job: Gateway) -> None:
+        """Notes what a job's calls are waiting for."""
+        for jobs, is_member in (
+            (self._waiting, job.calls.waiting),
+            (self._unqueued, job.calls.needs_retry),
+            (self._uncommitted, job.awaits_commit),
+        ):
+            if is_member:
+                jobs[job.number] = job
+            else:
+                jobs.pop(job.number, None)
+
+    def run(self, now_ns: int) -> None:
+        """Reserves funds for every call that can start, commits once, and lets the calls go."""
+        if self._waiting and now_ns >= self._retry_at_ns:
+            self._retry_at_ns = now_ns + RETRY_NS
+            for limit in list(self._with_queue):
+                del self._with_queue[limit]
+                limit.notify()
+            for job in list(self._unqueued.values()):
+                job.serve()
+        while self._changed or self._uncommitted:
+            self._serve_queues()
+            self.may_commit = True
+            try:
+                for job in list(self._uncommitted.values()):
+                    job.serve()
+            finally:
+                self.may_commit = False
+            if not self._changed:
+                break
+
+    def _serve_queues(self) -> None:
+        while self._changed:
+            limit = next(iter(self._changed))
+            del self._changed[limit]
+            if limit.queue:
+                self._with_queue[limit] = None
+                self._waiting[limit.queue[0].job].serve()

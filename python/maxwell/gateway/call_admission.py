@@ -1,0 +1,322 @@
+"""Decides when each of a job's model calls may start, and how much it reserves.
+
+A call that does not fit waits while calls in flight may release funds for it, whichever job made
+them. Only then is its output limit lowered to what is left. Calls start in order of arrival, so
+a large one cannot starve.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import astuple
+
+from maxwell.gateway.concurrent_shares import COST, ENERGY, Concurrency, fits, scaled_down
+from maxwell.gateway.shared_limits import Ticket
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.gateway.billing_ipc import Reserve
+    from maxwell.gateway.budget import Balance, Purse, Reservation
+    from maxwell.gateway.budget_hooks import PurseOwner
+    from maxwell.gateway.concurrent_shares import Funds
+    from maxwell.gateway.shared_limits import LimitMember, LimitRoom, SharedLimit
+    from maxwell.records.model_bill import CallRecord
+    from maxwell.util.clock import Clock
+
+
+class InFlightCall(NamedTuple):
+    """The reservation and provisional record of an in-flight call."""
+
+    number: int
+    """ID of the budget that pays for the call; 0 is the run's root budget."""
+    purse: Purse
+    funds: Reservation
+    call: CallRecord
+
+
+class Decision(NamedTuple):
+    """The answer to a reservation request."""
+
+    request: Reserve
+    amount: Amount | None
+    """The reserved amount, or None if the request is denied."""
+    left: tuple[int | None, int | None]
+    delay_ns: int
+
+
+class _Wait(NamedTuple):
+    limit: SharedLimit | None = None
+    """The limit at which to queue; None if the call waits only for its own job's calls."""
+
+
+class _BudgetCalls:
+    """The running totals of one budget's calls."""
+
+    __slots__ = ("concurrency", "held", "in_flight", "purse", "waiting")
+
+    def __init__(self, purse: Purse) -> None:
+        self.purse: Final = purse
+        self.concurrency: Final = Concurrency()
+        self.held = NOTHING
+        self.in_flight = self.waiting = 0
+
+
+class CallAdmission:
+    """One job's calls that are waiting or in flight.
+
+    Args:
+        purses: the job's open budgets by ID.
+        owner: holds calls back, and names the limits that the job shares with others.
+        clock: times the waits.
+
+    Attributes:
+        in_flight: the reserved calls, by request ID.
+        waiting: the requests that have no answer yet, oldest first.
+        needs_retry: whether a call waits outside the queue of a shared limit.
+    """
+
+    def __init__(self, purses: Mapping[int, Purse], owner: PurseOwner, clock: Clock) -> None:
+        self._purses = purses
+        self._root = purses[0]
+        self._owner = owner
+        self._clock = clock
+        self.in_flight: Final[dict[int, InFlightCall]] = {}
+        self.waiting: Final[dict[int, Reserve]] = {}
+        self.needs_retry = False
+        self._since_ns: dict[int, int] = {}
+        self._queued: dict[int, tuple[SharedLimit, Ticket]] = {}
+        self._budgets: dict[int, _BudgetCalls] = {}
+        """By ID, the open budgets that have had a call, and closed ones that still have one."""
+        self._root_held = [0, 0]
+        """The energy and dollars that calls in flight hold, outside sub-budgets' own limits."""
+
+    def add(self, request: Reserve) -> None:
+        """Queues a request, for `decide`."""
+        self.waiting[request.id] = request
+        if request.purse in self._purses and request.purse not in self._budgets:
+            self._budgets[request.purse] = _BudgetCalls(self._purses[request.purse])
+        if (budget := self._budgets.get(request.purse)) is not None:
+            budget.waiting += 1
+        self._publish_totals()
+
+    def decide(self, job: int) -> Iterator[Decision]:
+        """Answers the requests that need not wait. `job` is the job's number in the gateway."""
+        blocked: set[int] = set()
+        self.needs_retry = False
+        now_ns = self._clock.monotonic_ns()
+        for request in list(self.waiting.values()):
+            ticket = Ticket(self._since_ns.get(request.id, now_ns), job, request.id)
+            purse, may_wait = self._purses.get(request.purse), request.mode != "immediate"
+            outcome: Reservation | _Wait | None = None
+            if self._owner.holds(request):
+                # Other requests are repeated with a tighter bound.
+                outcome, may_wait = _Wait(), request.mode == "final"
+                self.needs_retry |= may_wait
+            elif request.purse in blocked:
+                outcome = _Wait()
+            elif purse is not None:
+                outcome = self._reserve(request, ticket)
+                if isinstance(outcome, _Wait) and may_wait:
+                    blocked.add(request.purse)
+                    self.needs_retry |= outcome.limit is None
+            if isinstance(outcome, _Wait) and may_wait:
+                self._since_ns[request.id] = ticket.since_ns
+                self._move(request.id, None if outcome.limit is None else (outcome.limit, ticket))
+                continue
+            amount = None
+            if purse is not None and outcome is not None and not isinstance(outcome, _Wait):
+                amount = outcome.amount
+                self.in_flight[request.id] = InFlightCall(
+                    request.purse, purse, outcome, request.call
+                )
+                self._count(request.purse, amount, 1)
+            self._remove(request)
+            yield Decision(request, amount, available(purse), now_ns - ticket.since_ns)
+
+    def extend(self, number: int, most: Amount, least: Amount) -> Amount | None:
+        """Adds to the reservation of a call in flight without waiting; see `Purse.extend`."""
+        call = self.in_flight[number]
+        added = call.purse.extend(call.funds, most, least=least)
+        if added is not None:
+            self._count(call.number, added, 0)
+            self._publish_totals()
+        return added
+
+    def settle(self, number: int, used: Amount) -> Amount:
+        """Ends a call in flight, and returns the overrun; see `Purse.pay`."""
+        call = self.in_flight.pop(number)
+        overrun = call.purse.pay(call.funds, used)
+        self._count(call.number, NOTHING - call.funds.amount, -1)
+        self.forget_if_closed(call.number)
+        self._publish_totals()
+        return overrun
+
+    def drop_waiting(self) -> None:
+        """Forgets the requests that have no answer."""
+        for request in list(self.waiting.values()):
+            self._remove(request)
+        self.needs_retry = False
+
+    def forget_if_closed(self, number: int) -> None:
+        """Drops the totals of a closed sub-budget, unless it still has calls."""
+        budget = None if number in self._purses else self._budgets.get(number)
+        if budget is not None and not (budget.in_flight or budget.waiting):
+            del self._budgets[number]
+
+    # Running totals.
+
+    def _remove(self, request: Reserve) -> None:
+        del self.waiting[request.id]
+        self._since_ns.pop(request.id, None)
+        self._move(request.id, None)
+        if (budget := self._budgets.get(request.purse)) is not None:
+            budget.waiting -= 1
+            self.forget_if_closed(request.purse)
+        self._publish_totals()
+
+    def _move(self, request_id: int, place: tuple[SharedLimit, Ticket] | None) -> None:
+        """Moves a request to the queue of a shared limit, or out of any."""
+        if (old := self._queued.get(request_id)) == place:
+            return
+        if old is not None:
+            del self._queued[request_id]
+            old[0].dequeue(old[1])
+        if place is not None:
+            self._queued[request_id] = place
+            place[0].enqueue(place[1])
+
+    def _count(self, number: int, amount: Amount, calls: int) -> None:
+        budget = self._budgets[number]
+        budget.held += amount
+        budget.in_flight += calls
+        for dimension, units in enumerate(astuple(amount)):
+            if self._draws_on_root(budget.purse, dimension):
+                self._root_held[dimension] += units
+
+    def _publish_totals(self) -> None:
+        in_flight = len(self.in_flight)
+        calls = in_flight + len(self.waiting)
+        for member in self._owner.shared_limits:
+            member.update(self._root_held[member.limit.dimension], in_flight, calls)
+
+    def _draws_on_root(self, purse: Purse, dimension: int) -> bool:
+        return purse is self._root or _source(purse, dimension) is _source(self._root, dimension)
+
+    # Policy.
+
+    def _reserve(self, request: Reserve, ticket: Ticket) -> Reservation | _Wait | None:
+        """Reserves funds for a call, or says where it waits. Returns None to deny it."""
+        budget = self._budgets[request.purse]
+        purse, most = budget.purse, astuple(request.most)
+        limits = [
+            (member, room)
+            for member in self._owner.shared_limits
+            if most[dimension := member.limit.dimension]
+            and self._draws_on_root(purse, dimension)
+            and (room := member.room()) is not None
+        ]
+        budget.concurrency.observe(budget.in_flight + budget.waiting)
+        for member, _ in limits:
+            member.limit.concurrency.observe(member.limit.calls)
+        amount = request.most
+        if request.enough is not None:
+            shares = _shares(budget, limits)
+            amount = scaled_down(amount, request.enough, shares)
+            if request.mode == "immediate" and not fits(amount, shares):
+                return None  # The call's next offer has a tighter bound.
+        ahead = next((one.limit for one, _ in limits if one.limit.has_older(ticket)), None)
+        funds = None if ahead else purse.reserve(amount)
+        if funds is None:
+            if (wait := self._wait(request, amount, limits, ahead)) is not None:
+                return wait
+            funds = purse.reserve(_fitted(amount, request.least, purse), least=request.least)
+        if funds is not None:
+            budget.concurrency.on_reserved()
+            for member, _ in limits:
+                member.limit.concurrency.on_reserved()
+        return funds
+
+    def _wait(
+        self,
+        request: Reserve,
+        amount: Amount,
+        limits: list[tuple[LimitMember, LimitRoom]],
+        ahead: SharedLimit | None,
+    ) -> _Wait | None:
+        """Returns where a call waits for `amount`, or None if no call in flight can help it."""
+        purse = self._purses[request.purse]
+        free = available(purse)
+        # What the call could reserve if the other jobs had no calls in flight.
+        alone = list(free)
+        if limits:
+            own = self._owner.own_room()
+            for member, _ in limits:
+                alone[member.limit.dimension] = own[member.limit.dimension]
+            for member, room in limits:
+                units = room.free + room.private + member.held_elsewhere
+                _lower(alone, member.limit.dimension, units)
+        held = [self._held_by_job(purse, dimension) for dimension in (ENERGY, COST)]
+        at_best = [None if a is None else max(0, a + b) for a, b in zip(alone, held, strict=True)]
+        if not fits(request.least, at_best):
+            return None
+        if ahead is not None:
+            return _Wait(ahead)
+        wanted = astuple(scaled_down(amount, request.least, at_best))
+        for member, room in limits:
+            if member.held_elsewhere and wanted[member.limit.dimension] > room.free + room.private:
+                return _Wait(member.limit)
+        return _Wait() if any(held) else None
+
+    def _held_by_job(self, purse: Purse, dimension: int) -> int:
+        """Returns what the job's calls in flight hold of the funds on which `purse` draws."""
+        if self._draws_on_root(purse, dimension):
+            return self._root_held[dimension]
+        source = _source(purse, dimension)
+        return sum(
+            astuple(budget.held)[dimension]
+            for budget in self._budgets.values()
+            if _source(budget.purse, dimension) is source
+        )
+
+
+def available(purse: Purse | None) -> tuple[int | None, int | None]:
+    """Returns the energy and dollars that a call may reserve; none if its budget is closed."""
+    return (0, 0) if purse is None else (purse.energy.room, purse.cost.room)
+
+
+def _shares(budget: _BudgetCalls, limits: list[tuple[LimitMember, LimitRoom]]) -> Funds:
+    """Returns a call's smallest share of its job's funds and of each limit that jobs share."""
+    shares: list[int | None] = [None, None]
+    if budget.in_flight + budget.waiting > 1:
+        pairs = zip(available(budget.purse), astuple(budget.held), strict=True)
+        shares = [
+            None if free is None else budget.concurrency.share(free, held, budget.in_flight)
+            for free, held in pairs
+        ]
+    for member, room in limits:
+        if (limit := member.limit).jobs > 1:
+            share = limit.concurrency.share(max(0, room.free), limit.held, limit.in_flight)
+            _lower(shares, limit.dimension, share + room.private)
+    return shares
+
+
+def _lower(funds: list[int | None], dimension: int, units: int) -> None:
+    current = funds[dimension]
+    funds[dimension] = units if current is None else min(current, units)
+
+
+def _source(purse: Purse, dimension: int) -> object:
+    balance: Balance = purse.cost if dimension == COST else purse.energy
+    return balance.source
+
+
+def _fitted(most: Amount, least: Amount, purse: Purse) -> Amount:
+    """Scales a reservation's energy and dollars by the same factor to fit available funds."""
+    energy_uj, cost_microusd = available(purse)
+    # Leave 1 % of the energy so that the program can process the response.
+    funds = energy_uj and energy_uj * 99 // 100, cost_microusd
+    # The slack makes up for rounding in both bounds.
+    return scaled_down(most, least, funds, slack=2)

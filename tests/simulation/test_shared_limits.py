@@ -1,0 +1,145 @@
+"""Model calls of several jobs share a grant, a daily limit or an account's energy."""
+
+import asyncio
+
+import pytest
+
+from maxwell.client import requests
+from maxwell.gateway.handle import Gateway
+from maxwell.records.energy_cost_pair import Amount
+from simulation.machine.programs import Call, Script, Sleep
+from simulation.scenario import simulated
+from simulation.steps import funded_cluster
+from simulation.world import J
+
+CALL_S = 5
+SHARE = Amount(2 * J, 160_000)
+OPEN_ENDED = Call(Amount(J // 10, 500), Amount(16 * J, 1_280_000), CALL_S, share=SHARE)
+
+
+def stated(microusd, duration_s=CALL_S):
+    return Call(Amount(0, 500), Amount(0, microusd), duration_s)
+
+
+async def payer(world, limit, dollars, *, is_member=False):
+    """Starts a node, and returns it with the options of jobs that share a limit."""
+    (node,) = await funded_cluster(world, "a", is_member=is_member)
+    options = {"kind": "command", "funds": "1 J"}
+    if limit == "grant":
+        grant = await world.make_grant(node, "50 kJ", spend_max=f"{dollars} USD")
+        return node, options | {"grant": grant}
+    if limit == "daily":
+        await world.open_account(node, "lab", 50_000 * J, spend_max=f"{dollars} USD/day")
+    else:  # The same number of shares, in joules.
+        await world.open_account(node, "lab", int(dollars * 16 * J))
+    return node, options | {"account": "lab"}
+
+
+async def batch_of(world, node, count, *steps, **options):
+    script = Script((Sleep(1), *steps))
+    return await world.submit(node, "j", script, count=count, parallel=count, **options)
+
+
+def granted(*jobs):
+    members = [one for job in jobs for one in (job.members.values() if job.is_batch else [job])]
+    return [amount for job in members for attempt in job.attempts for amount in attempt.granted]
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+@pytest.mark.parametrize("limit", ["grant", "daily", "energy"])
+@simulated
+async def test_batch_makes_its_calls_at_once(world, limit, is_member):
+    node, options = await payer(world, limit, 5, is_member=is_member)
+    batch = await batch_of(world, node, 12, OPEN_ENDED, OPEN_ENDED, **options)
+    await world.until(lambda: granted(batch))
+    await asyncio.sleep(CALL_S - 1)
+    assert len(granted(batch)) == 12
+    await asyncio.sleep(CALL_S)
+    assert len(granted(batch)) == 24
+    assert (await world.wait(batch)).batch.succeeded == 12
+
+
+@pytest.mark.parametrize("limit", ["grant", "daily"])
+@simulated
+async def test_calls_wait_rather_than_get_less_than_a_share(world, limit):
+    node, options = await payer(world, limit, 0.55)
+    batch = await batch_of(world, node, 12, OPEN_ENDED, OPEN_ENDED, **options)
+    await world.until(lambda: granted(batch))
+    await asyncio.sleep(CALL_S - 1)
+    assert len(granted(batch)) == 3
+    await asyncio.sleep(3 * CALL_S)
+    assert [len(granted(job)) for job in batch.members.values()] == [1] * 12
+    assert (await world.wait(batch)).batch.succeeded == 12
+    assert min(amount.cost_microusd for amount in granted(batch)) >= SHARE.cost_microusd
+
+
+@simulated
+async def test_limit_below_one_share_goes_to_one_call_at_a_time(world):
+    node, options = await payer(world, "grant", 0.1)
+    batch = await batch_of(world, node, 3, OPEN_ENDED, **options)
+    assert (await world.wait(batch)).batch.succeeded == 3
+    assert sorted(one.cost_microusd for one in granted(batch)) == [99_000, 99_500, 100_000]
+
+
+@simulated
+async def test_last_job_gets_the_whole_maximum_again(world):
+    node, options = await payer(world, "daily", 2)
+    last = await world.submit(node, "last", Script((Sleep(20), OPEN_ENDED)), **options)
+    await batch_of(world, node, 6, OPEN_ENDED, **options)
+    await world.wait(last)
+    assert granted(last) == [OPEN_ENDED.bound]
+
+
+@simulated
+async def test_small_calls_do_not_starve_a_large_one(world):
+    node, options = await payer(world, "daily", 1)
+    large = await world.submit(node, "large", Script((Sleep(4), stated(900_000))), **options)
+    for number in range(3):
+        steps = Sleep(1 + number / 2), *[stated(200_000, 2)] * 15
+        await world.submit(node, f"small{number}", Script(steps), **options)
+    await asyncio.sleep(8)
+    assert granted(large)
+
+
+@simulated
+async def test_exhausted_grant_does_not_delay_its_account(world):
+    node, options = await payer(world, "daily", 100)
+    grant = await world.make_grant(node, "1 kJ", spend_max="0.2 USD", account="lab")
+    batch = await batch_of(world, node, 3, OPEN_ENDED, kind="command", funds="1 J", grant=grant)
+    other = await world.submit(node, "other", Script((Sleep(2), OPEN_ENDED)), **options)
+    await asyncio.sleep(4)
+    assert (len(granted(batch)), granted(other)) == (1, [OPEN_ENDED.bound])
+    await world.wait(batch)
+    await world.revoke(node, grant)
+
+
+@pytest.mark.parametrize("event", ["kill", "pause", "raise"])
+@simulated
+async def test_queue_moves_on_without_a_settlement(world, event):
+    node, options = await payer(world, "daily", 1)
+    calls = stated(600_000, 60), stated(600_000), stated(100_000)
+    _, first, second = [
+        await world.submit(node, f"j{n}", Script((Sleep(1 + n), call)), **options)
+        for n, call in enumerate(calls)
+    ]
+    await asyncio.sleep(5)
+    assert not granted(first, second)
+    if event == "kill":
+        await world.kill(first)
+    elif event == "pause":
+        await node.client.ask(requests.pause(first.name))
+    else:
+        await node.client.ask(requests.limit_account("lab", "2 USD/day"))
+        world.audit.on_daily_limit(node, "lab", 2_000_000)
+    await asyncio.sleep(1)
+    assert granted(second)
+
+
+@simulated
+async def test_work_for_a_call_does_not_grow_with_the_waiting_jobs(world, monkeypatch):
+    served, serve = [], Gateway.serve
+    monkeypatch.setattr(Gateway, "serve", lambda job: served.append(job) or serve(job))
+    node, options = await payer(world, "daily", 0.4)
+    batch = await batch_of(world, node, 40, OPEN_ENDED._replace(duration_s=0.2), **options)
+    assert (await world.wait(batch)).batch.succeeded == 40
+    assert len(served) < 40 * 15
