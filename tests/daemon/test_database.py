@@ -46,6 +46,18 @@ def test_rows_are_serialized_at_commit_time(tmp_path):
     assert store.stats.commits == store.stats.rows == 1
 
 
+def test_small_change_to_a_large_row_writes_one_page(tmp_path):
+    store, log = Store(tmp_path / "node.db"), tmp_path / "node.db-wal"
+    table = store.table("rows", tuple[str, int], has_secrets=True, block_bytes=512)
+    table[1] = "x" * 10_000, 9
+    store.commit()
+    before = log.stat().st_size
+    table[1] = "x" * 10_000, 10
+    store.commit()
+    assert log.stat().st_size - before < 2 * 4_096
+    assert table.load() == {1: ("x" * 10_000, 10)}
+
+
 def test_commit_survives_sigkill(tmp_path):
     code = (
         "import os, sys; from pathlib import Path; from maxwell.daemon.storage.database import "

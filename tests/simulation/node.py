@@ -114,8 +114,11 @@ class Node:
         self._is_woken = False
         self.wake()
 
-    def wake(self):
+    def wake(self, descriptor=None):
         """Makes the engine take a step soon, as a readable descriptor does."""
+        if self.cells is not None:
+            is_only = not self._is_woken or self.cells.only_ready_fd == descriptor
+            self.cells.only_ready_fd = descriptor if is_only else None
         if self.daemon is not None and not self._is_woken:
             self._is_woken = True
             self._schedule(0)
@@ -129,6 +132,7 @@ class Node:
     def _step(self):
         daemon, self._is_woken = self.daemon, False
         daemon.step(0)
+        self.cells.only_ready_fd = None
         self.world.audit.after_step(self)
         if self._is_stopping:
             daemon.drain()

@@ -135,14 +135,15 @@ class LogWriter:
 
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
         """Appends output and returns the total bytes logged so far, or None if the write failed."""
-        position = self._positions.setdefault(pid, LogPosition())
+        if (position := self._positions.get(pid)) is None:
+            position = self._positions[pid] = LogPosition()
         parts = [(stream, data)]
         if pid in self.write_errors:
             parts.insert(0, (NOTE, f"{self.write_errors[pid]}\n".encode()))
         encoded = b"".join(frame(*part) for part in parts)
-        path = log_path(self._directory, pid)
+        rotated, path = self._segments(pid)
         try:
-            self._rotate_if_full(pid, path)
+            self._rotate_if_full(pid, path, rotated)
             length = self._lengths.get(pid, 0)
             if not length:
                 encoded = position.header() + encoded
@@ -158,15 +159,15 @@ class LogWriter:
             position.frames[source] += 1
         return position.size
 
-    def _rotate_if_full(self, pid: int, path: Path) -> None:
+    def _rotate_if_full(self, pid: int, path: str, rotated: str) -> None:
         limit = ATTACHED_BYTES_MAX if pid in self._attached else self._bytes_max
         if self._lengths.get(pid, 0) >= limit // 2 + _POSITION.size:
             with suppress(FileNotFoundError):
-                path.replace(rotated_path(path))
+                os.replace(path, rotated)
             self._lengths[pid] = 0
 
     @staticmethod
-    def _append(path: Path, length: int, encoded: bytes) -> None:
+    def _append(path: str, length: int, encoded: bytes) -> None:
         """Appends all bytes or none, because a partial frame would corrupt later frames."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)

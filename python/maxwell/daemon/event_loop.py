@@ -54,6 +54,8 @@ class DaemonLoop:
         self._clock = engine.clock.source
         self._next_epoch_ns = engine.clock.start_ns + EPOCH_NS
         self._was_idle = False
+        self._needs_poll = False
+        """Whether something other than input and the end of the epoch needs the next step."""
         self._drain_deadline_ns: int | None = None
         self._tried_s = 0.0
         engine.commit = lambda: self._commit(force=True)
@@ -61,13 +63,14 @@ class DaemonLoop:
     def wait_s(self) -> float:
         """Returns how long the next step may wait for input."""
         self._was_idle = self.dispatcher.is_idle
-        if self.dispatcher.batches.needs_poll:
+        self._needs_poll = self.dispatcher.batches.needs_poll
+        if self._needs_poll:
             return 0
         wait_s = IDLE_S
         if not self._was_idle:
             wait_s = max(0, self._next_epoch_ns - self._clock.monotonic_ns()) / NS_PER_S
-        needs_poll = self.engine.pauses.needs_poll or self.api_process.channel.needs_poll
-        return min(wait_s, PAUSE_POLL_S if needs_poll else IDLE_S)
+        self._needs_poll = self.engine.pauses.needs_poll or self.api_process.channel.needs_poll
+        return min(wait_s, PAUSE_POLL_S if self._needs_poll else IDLE_S)
 
     def step(self, wait_s: float) -> None:
         """Waits for input, handles it, commits, and sends the resulting messages.
@@ -77,23 +80,14 @@ class DaemonLoop:
         """
         engine, dispatcher, api_process = self.engine, self.dispatcher, self.api_process
         cells = engine.cell_pool
-        engine.poll(wait_s)
-        if not cells.has_open:
-            raise InternalError("all worker processes have failed")
-        dispatcher.poll()
-        now_ns = self._clock.monotonic_ns()
-        is_epoch_over = now_ns >= self._next_epoch_ns and not (
-            self._was_idle and dispatcher.is_idle
-        )
-        if is_epoch_over:
-            self._next_epoch_ns = now_ns - (now_ns - self._next_epoch_ns) % EPOCH_NS + EPOCH_NS
-            engine.end_epoch()
-            dispatcher.epoch()
+        engine.wait(wait_s)
+        is_epoch_over = not self._serve_model_calls_alone() and self._serve_everything()
         dispatcher.ledgers.poll()
-        if self._commit():
+        # Waking the API process for each event of a batch would slow down short jobs.
+        is_sending = api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle
+        if self._commit(force=is_sending and self._stores.persistent.has_unsaved_processes):
             cells.flush()
-            # Waking the API process for each event of a batch would slow down short jobs.
-            if api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle:
+            if is_sending or api_process.channel.has_urgent:
                 api_process.channel.release()
         api_process.flush()
         self._stores.store.scrub_if_due()  # After the messages, which must not wait for it.
@@ -103,6 +97,36 @@ class DaemonLoop:
             api_process.restart()
             dispatcher.on_api_restart()
             cells.watch(api_process.channel.fileno())
+
+    def _serve_model_calls_alone(self) -> bool:
+        """Serves the gateway and returns True, unless the step has other work as well.
+
+        Each model call wakes the loop twice, and polling everything would cost as much as the call.
+        """
+        calls = self.engine.model_calls
+        if calls is None or self.engine.cell_pool.only_ready_fd != calls.poll_fd:
+            return False
+        if self._needs_poll or self._clock.monotonic_ns() >= self._next_epoch_ns:
+            return False
+        calls.poll()
+        return True
+
+    def _serve_everything(self) -> bool:
+        """Handles all input, and ends the epoch if it is over; returns whether it was."""
+        engine, dispatcher = self.engine, self.dispatcher
+        engine.handle_input()
+        if not engine.cell_pool.has_open:
+            raise InternalError("all worker processes have failed")
+        dispatcher.poll()
+        if engine.model_calls is not None:  # The cluster may have confirmed a reservation.
+            engine.model_calls.retry()
+        now_ns = self._clock.monotonic_ns()
+        if now_ns < self._next_epoch_ns or (self._was_idle and dispatcher.is_idle):
+            return False
+        self._next_epoch_ns = now_ns - (now_ns - self._next_epoch_ns) % EPOCH_NS + EPOCH_NS
+        engine.end_epoch()
+        dispatcher.epoch()
+        return True
 
     def drain(self) -> None:
         """Begins or continues a graceful shutdown. Call it before each further step."""

@@ -252,8 +252,16 @@ class Engine(ABC):
 
         Messages to cells stay queued, so that the daemon can commit before it flushes them.
         """
+        self.wait(timeout_s)
+        self.handle_input()
+
+    def wait(self, timeout_s: float | None) -> None:
+        """The first half of `poll`."""
         self.scheduler.wait(timeout_s)
         self.clock.read()
+
+    def handle_input(self) -> None:
+        """The second half of `poll`."""
         self._handle_reports()
         self.poll_subsystems()
 

@@ -143,8 +143,12 @@ class BalanceBook:
         if self._journal is not None:
             self._journal(Entry(kind=kind, source=None, target=TREASURY, credits=credits))
 
-    def post(self, source: Key, target: Key, credits: int, *, kind: str) -> None:
+    def post(
+        self, source: Key, target: Key, credits: int, *, kind: str, may_wait: bool = False
+    ) -> None:
         """Transfers credits between balances. A zero transfer is allowed but not journaled.
+
+        With `may_wait`, the entry needs no immediate commit, whatever its kind.
 
         Raises:
             InsufficientEnergy: MX1301 if the source has too few credits; nothing is posted.
@@ -175,7 +179,7 @@ class BalanceBook:
         if self.changed is not None:
             self.changed.add(source)
             self.changed.add(target)
-            if kind not in DEFERRABLE_KINDS:
+            if kind not in DEFERRABLE_KINDS and not may_wait:
                 self.needs_commit = True
         if self._journal is not None:
             self._journal(Entry(kind=kind, source=source, target=target, credits=credits))

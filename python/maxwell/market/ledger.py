@@ -12,6 +12,7 @@ posts the change since the previous call.
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
@@ -681,17 +682,18 @@ class Ledger:
                 f"invalid model call charge for {account!r}: {price} credits, {held} reserved"
             )
         source: Key = REQUESTS
+        post = partial(self._book.post, may_wait=True)  # Recovery charges a stored reservation.
         if process is not None:
             lease = self._require_open_lease(process)
             source = ("lease", process)
-            self._book.post(REQUESTS, source, price, kind="lease")
+            post(REQUESTS, source, price, kind="lease")
             lease.leased += price
             lease.requests_paid += price
-        self._book.post(source, COMMONS, price, kind="request")
+        post(source, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
         self._exclude_from_income(price)
         root_account = self.grants.root_account(account)
-        self._book.post(REQUESTS, ("account", root_account), held - price, kind="request returned")
+        post(REQUESTS, ("account", root_account), held - price, kind="request returned")
         self.grants.refund(account, held - price)
 
     def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:

@@ -340,8 +340,10 @@ def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
     """Encodes an event as a JSON line. Integers in a sample's process rows become strings."""
     data: dict[str, object] = {"event": event, "t_ns": str(t_ns)}
     for key, value in fields.items():
-        if type(value) is int:  # the most common type, for which a call would double the cost
+        if type(value) is int:  # the most common types, for which a call would double the cost
             data[key] = str(value) if is_decimal_key(key) else value
+        elif value is None or type(value) is str or type(value) is bool:
+            data[key] = value
         else:
             rows = event == "sample" and key == "processes"
             data[key] = to_json(value, decimal=rows or is_decimal_key(key))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import reduce
+from operator import add, attrgetter
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -213,7 +214,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         The source and refusal strings come from `later`, unless they are empty there. A cost's
         source and a model server's keep the labels of both bills.
         """
-        sums = {name: getattr(self, name) + getattr(later, name) for name in _SUMMED}
+        sums = dict(zip(_SUMMED, map(add, _summed(self), _summed(later)), strict=True))
         texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
         if is_local_server(self.energy_source) and is_local_server(later.energy_source):
             labels = self.energy_source.split(", ")[1:]
@@ -228,6 +229,7 @@ _TEXTS: Final = ("energy_source", "cost_source", "refusal")
 _SUMMED: Final = tuple(
     name for name in ModelBill.__struct_fields__ if name not in {"provider", "model", *_TEXTS}
 )
+_summed: Final = attrgetter(*_SUMMED)
 
 
 class Bill:
@@ -250,10 +252,10 @@ class Bill:
             ModelBill(
                 provider=call.provider,
                 model=call.model,
-                calls=not call.refused,
-                failed=call.failed,
-                refused=call.refused,
-                reserve_charged=not call.counted,
+                calls=int(not call.refused),
+                failed=int(call.failed),
+                refused=int(call.refused),
+                reserve_charged=int(not call.counted),
                 input_tokens=call.input_tokens,
                 cached_tokens=call.cached_tokens,
                 output_tokens=call.output_tokens,
@@ -262,15 +264,15 @@ class Bill:
                 cost_microusd=cost.cost_microusd,
                 energy_source=call.energy_source,
                 cost_source=call.cost_source,
-                truncated=call.truncated,
+                truncated=int(call.truncated),
                 unconfirmed_uj=unconfirmed.energy_uj,
                 unconfirmed_microusd=unconfirmed.cost_microusd,
                 overrun_uj=overrun.energy_uj,
                 overrun_microusd=overrun.cost_microusd,
                 refusal=call.reason,
-                delayed=call.delay_ns > 0,
+                delayed=int(call.delay_ns > 0),
                 delay_ns=call.delay_ns,
-                estimated=is_cancelled,
+                estimated=int(is_cancelled),
                 estimated_microusd=cost.cost_microusd if is_cancelled else 0,
             )
         )
@@ -283,8 +285,9 @@ class Bill:
         key = (model.provider, model.model)
         if key not in self._models and len(self._models) >= MODELS_MAX:
             key = (model.provider, OTHERS)
-        known = self._models.get(key) or ModelBill(provider=key[0], model=key[1])
-        self._models[key] = known.merged(model)
+            self._models.setdefault(key, ModelBill(provider=key[0], model=key[1]))
+        known = self._models.get(key)
+        self._models[key] = model if known is None else known.merged(model)
 
     def models(self) -> list[ModelBill]:
         """Returns a bill for each model."""

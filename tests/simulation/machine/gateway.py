@@ -75,4 +75,4 @@ class ScriptedGateway(GatewayProcess):
         if (job := self._jobs.get(number)) is not None:
             job.inbox.append(message)
             self._ready[number] = None
-            self._node.wake()
+            self._node.wake(self.fileno())

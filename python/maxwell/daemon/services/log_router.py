@@ -84,12 +84,13 @@ class DaemonJournal(Journal):
         if entry is None:
             return
         call = call_of_event(fields)
-        call = replace(call, started_unix_ns=call.started_unix_ns or self._clock.wall_ns())
+        if not call.started_unix_ns:
+            call = replace(call, started_unix_ns=self._clock.wall_ns())
         length = self.calls.write(entry.number, STDOUT, encode_step(entry.number, call))
         if length is None:
             self.warn(t_ns, f"{process}: {self.calls.write_errors[entry.number]}")
         elif not call.unfinished:
-            self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
+            self._channel.put(LogAppended(entry.number, length), can_wait=True)
 
     def _log_progress(self, text: str) -> None:
         self.vm_progress = text

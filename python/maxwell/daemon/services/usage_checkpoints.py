@@ -2,6 +2,9 @@
 
 A model call is sent only after its reservation is in the node's database and, for a job that
 another node may restart, in the cluster store. After a crash, the job restarts from that usage.
+
+The stored reservation covers the call's cost, so its settlement needs no commit of its own. It is
+part of the next one, at the latest when the epoch ends or a client is told anything.
 """
 
 from __future__ import annotations
@@ -62,11 +65,15 @@ class Checkpoints(UsageStore):
         self._send = send
         self._replicas: dict[int, _Replica] = {}
 
-    def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
+    def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
-        if is_reservation and not self._is_limited(entry):
+        is_limited = self._is_limited(entry)
+        if is_reservation and not is_limited:
             return
-        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        if is_reservation or (is_refund and is_limited):
+            self._persistent.save_process_later(entry, self._engine.clock)
+        else:
+            self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         if entry.replicates_usage:
             replica = self._replicate(entry)
             if is_reservation:

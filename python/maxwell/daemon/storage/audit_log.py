@@ -59,11 +59,13 @@ This caps the rate at 4 receipts (3 KB) per second, plus one per exit.
 """
 BATCH_NS: Final = NS_PER_S
 """Maximum time that events and final receipts wait to be signed."""
-BATCH_BYTES: Final = 4 << 10
+BATCH_BYTES: Final = 16 << 10
 """Size of pending events at which a batch is signed immediately.
 
-Every database commit rewrites the unsigned batch, so a large one slows down short jobs.
+Every database commit encodes the unsigned batch again, so a large one slows down short jobs.
 """
+_CHUNK_BLOCK_BYTES: Final = 8 << 10
+"""A stored batch grows in such steps, so that most commits write only the page with new events."""
 SEGMENT_BYTES: Final = 64 << 20
 SEGMENT_NS: Final = 86_400 * NS_PER_S
 BACKLOG_BYTES_MAX: Final = 64 << 20
@@ -117,9 +119,8 @@ class AuditLog(Accounting):
         chains = store.table("lives", ChainRow)
         position = self._positions.load().get(0) or LogPosition()
         self._files = files or SegmentFiles(directory)
-        self._outbox = Outbox(
-            store.table("outbox", LogChunk), self._files, self._warn, executor=executor
-        )
+        chunks = store.table("outbox", LogChunk, block_bytes=_CHUNK_BLOCK_BYTES)
+        self._outbox = Outbox(chunks, self._files, self._warn, executor=executor)
         store.after_commit(self._outbox.on_commit)
         self._book = NodeReceiptWriter(
             signer,

@@ -92,16 +92,30 @@ class Table(Generic[K, T]):
     """A key-value table. Values are serialized at commit time, not on assignment.
 
     If `is_binding` is true, changes must be committed before they are acknowledged. Otherwise they
-    wait for the next regular commit. `indent` is whitespace to store before each value.
+    wait for the next regular commit. `indent` is whitespace to store before each value, and more
+    whitespace rounds its size up to a multiple of `block_bytes`.
     """
 
     def __init__(
-        self, store: Store, name: str, kind: type[T], *, is_binding: bool, indent: bytes = b""
+        self,
+        store: Store,
+        name: str,
+        kind: type[T],
+        *,
+        is_binding: bool,
+        indent: bytes = b"",
+        block_bytes: int = 1,
     ) -> None:
         self.is_binding: Final = is_binding
         self._indent = indent
+        self._block_bytes = block_bytes
         self._store = store
         self._name = name
+        # Unlike REPLACE, an update of a row whose size is unchanged writes only the changed pages.
+        self._upsert = (
+            f"INSERT INTO {name} VALUES (?, ?) "  # noqa: S608 - trusted table name
+            "ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+        )
         self._encoder = msgspec.json.Encoder(enc_hook=encode_path)
         self._decoder = msgspec.json.Decoder(kind, dec_hook=decode_path)
         self._changed: dict[K, T] = {}
@@ -160,11 +174,13 @@ class Table(Generic[K, T]):
             connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
         if self._changed:
             values = map(self._encoder.encode, self._changed.values())
-            if self._indent:
-                values = (self._indent + value for value in values)
-            upserts = zip(self._changed, values, strict=True)
-            connection.executemany(f"INSERT OR REPLACE INTO {self._name} VALUES (?, ?)", upserts)  # noqa: S608 - trusted table name
+            if self._block_bytes > 1 or self._indent:
+                values = map(self._padded, values)
+            connection.executemany(self._upsert, zip(self._changed, values, strict=True))
         return len(self._changed) + len(self._dropped)
+
+    def _padded(self, value: bytes) -> bytes:
+        return b"".join((self._indent, value, b" " * (-len(value) % self._block_bytes)))
 
     def clear_staged(self) -> None:
         """Clears the staged changes after a successful commit."""
@@ -295,13 +311,21 @@ class Store:
     # Tables.
 
     def table(
-        self, name: str, kind: type[T], *, is_binding: bool = False, has_secrets: bool = False
+        self,
+        name: str,
+        kind: type[T],
+        *,
+        is_binding: bool = False,
+        has_secrets: bool = False,
+        block_bytes: int = 1,
     ) -> Table[Any, T]:
         """Returns a table with integer or string keys, creating it if missing.
 
         With `has_secrets`, `scrub_if_due` removes every trace of deleted rows. When SQLite
         rebalances a B-tree, it leaves copies of rows that even `secure_delete` does not erase. It
         never moves overflow pages, so leading whitespace, which JSON ignores, puts values there.
+
+        Set `block_bytes` for large rows that change often and by little; see `Table`.
         """
         assert name.isidentifier(), "table names must be identifiers"
         try:
@@ -312,7 +336,9 @@ class Store:
         except sqlite3.Error as error:
             raise self._startup_error(str(error)) from error
         indent = self._secret_indent if has_secrets else b""
-        table = Table[Any, T](self, name, kind, is_binding=is_binding, indent=indent)
+        table = Table[Any, T](
+            self, name, kind, is_binding=is_binding, indent=indent, block_bytes=block_bytes
+        )
         if has_secrets:
             self._secret_tables[name] = table
         return table

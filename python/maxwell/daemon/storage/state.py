@@ -34,6 +34,7 @@ from maxwell.records.states import Role
 if TYPE_CHECKING:
     from maxwell.daemon.storage.backups import RollbackFence
     from maxwell.daemon.storage.database import Store
+    from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.economy import PayoutHistorySource
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
@@ -46,6 +47,8 @@ KEY_SEPARATOR: Final = "\x1f"
 """Separator between reward name and result key; cannot occur in a name."""
 SINGLETON_KEY: Final = "node"
 """The key used in single-row tables."""
+_PROCESS_BLOCK_BYTES: Final = 512
+"""Lets the figures of a job's model calls grow without changing the size of its row."""
 
 
 class BootRecord(msgspec.Struct, frozen=True):
@@ -185,7 +188,11 @@ class PersistentState:
         self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
         self.endowed: Final = store.table("endowed", int)
         self.processes: Final = store.table(
-            "processes", ProcessRow, is_binding=True, has_secrets=True
+            "processes",
+            ProcessRow,
+            is_binding=True,
+            has_secrets=True,
+            block_bytes=_PROCESS_BLOCK_BYTES,
         )
         self.batches: Final = store.table(
             "batches", BatchTemplate, is_binding=True, has_secrets=True
@@ -197,6 +204,7 @@ class PersistentState:
         self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
         self.holdings: Final = store.table("holdings", Holding, is_binding=True)
         self.adopted: Final = store.table("adopted", bytes)
+        self._unsaved: dict[int, tuple[ProcessEntry, RunClock]] = {}
         self._written_s = 0.0
         self._needs_retry = False
 
@@ -217,6 +225,7 @@ class PersistentState:
 
     def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
         """Stages a new or modified process for the next commit."""
+        self._unsaved.pop(entry.number, None)
         wait_ns = entry.config.start_after_ns - now_ns
         self.processes[entry.number] = ProcessRow(
             config=entry.config,
@@ -238,8 +247,18 @@ class PersistentState:
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )
 
+    def save_process_later(self, entry: ProcessEntry, clock: RunClock) -> None:
+        """Includes a running process, as it is by then, in the next commit, but causes none."""
+        self._unsaved[entry.number] = entry, clock
+
+    @property
+    def has_unsaved_processes(self) -> bool:
+        """Whether a commit must precede any message to clients; see `save_process_later`."""
+        return bool(self._unsaved)
+
     def delete_process(self, entry: ProcessEntry) -> None:
         """Removes an exited process from the database at the next commit."""
+        self._unsaved.pop(entry.number, None)
         del self.processes[entry.number]
 
     def commit_if_due(self, *, force: bool = False) -> None:
@@ -279,6 +298,8 @@ class PersistentState:
 
     def _stage_changes(self) -> None:
         """Stages all pending changes for the next commit."""
+        for entry, clock in list(self._unsaved.values()):
+            self.save_process(entry, now_ns=clock.elapsed_ns)
         self._stage_ledger()
         for entry in self._process_table.unreaped:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.

@@ -54,6 +54,7 @@ class CellPool:
         command_cell: the cell that holds the balances of all commands and VMs, if there is one.
         cpus: the CPUs on which commands run.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
+        only_ready_fd: the descriptor that ended the last `wait`, unless others were ready too.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class CellPool:
         self._selector = selectors.DefaultSelector()
         self._unflushed: set[Cell] = set()
         self._changed: set[Cell] = set()
+        self.only_ready_fd: int | None = None
         self.cells: list[Cell] = []
         self.command_cell: Cell | None = None
         self.loads: list[int] = []
@@ -175,6 +177,7 @@ class CellPool:
     def wait(self, timeout_s: float | None) -> None:
         """Waits until a watched descriptor is ready, then performs pending cell I/O."""
         events = self._selector.select(timeout_s)
+        self.only_ready_fd = events[0][0].fd if len(events) == 1 else None
         for message in self._pending_messages():
             self.broadcast(message)
         for key, ready in events:

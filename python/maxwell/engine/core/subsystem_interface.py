@@ -31,8 +31,11 @@ class UsageStore:
     The defaults store nothing, because `maxwell run` never restarts a process.
     """
 
-    def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
-        """Records the usage of a process, including the reservations of its calls in flight."""
+    def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
+        """Records the usage of a process, including the reservations of its calls in flight.
+
+        `is_refund` means that a call has ended, and has cost no more than it reserved.
+        """
 
     def is_committed(self, entry: ProcessEntry) -> bool:
         """Returns whether the process's latest model call reservation is durably stored."""

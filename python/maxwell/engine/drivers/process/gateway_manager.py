@@ -133,9 +133,13 @@ class GatewayManager(Subsystem):
     def poll(self) -> None:
         """Handles the gateway's messages, then retries the calls that were waiting."""
         self.gateway_process.poll()
-        self.scheduler.run(self.now_ns)
+        self.retry()
         if self.mode == "node":  # A run reports once, at its end.
             self.tracing.report(self.now_ns)
+
+    def retry(self) -> None:
+        """Lets the calls go whose funds are free and whose reservations can be committed."""
+        self.scheduler.run(self.now_ns)
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Records the credits that a worker debited from a process's balance for a model call."""

@@ -17,6 +17,7 @@ from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
+from maxwell.gateway.concurrent_shares import fits
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.insufficient_funds_message import refusal_text
@@ -278,6 +279,8 @@ class ModelCalls(PurseOwner):
             self._context.scheduler.forget_if_unused(member.limit)
         self.shared_limits = ()
         entry = self._entry
+        if entry.requests:  # A settlement must not wait until the process has exited.
+            self._context.usage_store.save(entry, is_reservation=False)
         if self.gateway.failure is not None:
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
         else:
@@ -286,11 +289,13 @@ class ModelCalls(PurseOwner):
     def _record(self, step: CallStep) -> None:
         entry = self._entry
         self._context.wake(entry)
+        is_refund = False
         if step.step == "reserved":
             self._in_flight[step.number] = step
             self._retries.reset()
         else:
-            self._in_flight.pop(step.number, None)
+            if reserved := self._in_flight.pop(step.number, None):
+                is_refund = fits(step.amount, msgspec.structs.astuple(reserved.amount))
             entry.models = tuple(self.gateway.bill())
             entry.requests = sum(model.calls for model in entry.models)
         if step.overrun != NOTHING:
@@ -307,7 +312,9 @@ class ModelCalls(PurseOwner):
         elif step.step == "settled":
             self._check_limits(step.call)
         if step.step != "refused":
-            self._context.usage_store.save(entry, is_reservation=step.step == "reserved")
+            self._context.usage_store.save(
+                entry, is_reservation=step.step == "reserved", is_refund=is_refund
+            )
 
     def _check_limits(self, call: CallRecord) -> None:
         config = self._entry.config

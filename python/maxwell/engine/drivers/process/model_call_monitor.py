@@ -95,12 +95,11 @@ class CallMonitor:
     def check_spending(self, ceiling_microusd: int | None) -> None:
         """Warns when most of a limit is spent. `ceiling_microusd` includes a grant's limit."""
         entry, config = self._entry, self._entry.config
-        usage = entry.usage
-        if config.spend_max_microusd is None:
-            spent, limit, name = total(entry.models).cost_microusd, ceiling_microusd, "its limit of"
-        else:
-            spent, limit = total(usage.models).cost_microusd, config.spend_max_microusd
-            name = "--spend-max"
+        limit, name, models = ceiling_microusd, "its limit of", entry.models
+        if config.spend_max_microusd is not None:
+            limit, name = config.spend_max_microusd, "--spend-max"
+            models += entry.prior.models
+        spent = sum(model.cost_microusd for model in models)
         if limit and spent * 100 >= limit * WARNING_PERCENT:
             text = f"its model calls have cost {format_cost(spent)}, {spent * 100 // limit} % of"
             self.warn("cost", config.spend_max_microusd, f"{text} {name} {format_cost(limit)}")
@@ -109,8 +108,7 @@ class CallMonitor:
         """Warns when most of `energy_max` is used, or else of a budget that pays for calls."""
         limit_uj = self._entry.config.energy_max_uj or budget_uj
         name = "--energy-max" if self._entry.config.energy_max_uj else "its budget of"
-        used_uj = self._entry.usage.used_uj
-        if limit_uj and used_uj * 100 >= limit_uj * WARNING_PERCENT:
+        if limit_uj and (used_uj := self._entry.usage.used_uj) * 100 >= limit_uj * WARNING_PERCENT:
             text = f"it has used {format_energy(used_uj)}, {used_uj * 100 // limit_uj} % of"
             self.warn("energy", None, f"{text} {name} {format_energy(limit_uj)}")
 

@@ -1,0 +1,79 @@
+"""A paid call waits for a commit, which it shares with other calls, and needs no second one."""
+
+import asyncio
+
+import pytest
+
+from maxwell.client import requests
+from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.model_bill import total
+from simulation.machine.programs import Call, Script, Sleep
+from simulation.scenario import simulated
+from simulation.steps import funded_cluster
+from simulation.test_shared_limits import batch_of, granted, payer, stated
+
+CALL = Call(duration_s=0.01)
+LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}
+
+
+def commits(node):
+    return node.daemon.dispatcher._persistent.store.stats.commits
+
+
+async def billed_after_crash(world, node, job):
+    node.crash()
+    await node.start()
+    return total((await world.status(job)).models).cost_microusd
+
+
+@pytest.mark.parametrize("limit", ["grant", "daily"])
+@simulated
+async def test_settlements_share_a_commit(world, limit):
+    node, options = await payer(world, limit, 100)
+    batch = world.define(node, "j", Script(), count=20, parallel=20, **options)
+    for index in range(1, 21):
+        call = CALL._replace(duration_s=5 + index / 200)
+        batch.member(index).script = Script((Sleep(1), call, Sleep(100)))
+    await world.send(batch)
+    await world.until(lambda: len(granted(batch)) == 20)
+    await asyncio.sleep(4.5)
+    before = commits(node)
+    await asyncio.sleep(1)
+    assert commits(node) - before < 10
+
+
+@simulated
+async def test_calls_that_can_start_together_share_a_commit(world):
+    node, options = await payer(world, "daily", 1)
+    await world.submit(node, "large", Script((stated(1_000_000),)), **options)
+    batch = await batch_of(world, node, 20, stated(1_000), **options)
+    await asyncio.sleep(4)
+    assert not granted(batch)
+    before = commits(node)
+    await world.until(lambda: len(granted(batch)) == 20)
+    assert commits(node) - before < 10
+
+
+@pytest.mark.parametrize("then", ["crash", "status", "epoch"])
+@simulated
+async def test_crash_never_forgets_a_call(world, then):
+    (node,) = await funded_cluster(world, "a", is_member=False)
+    job = await world.submit(node, "j", Script((Sleep(1), CALL, Sleep(100))), **LIMITED)
+    await world.until(lambda: granted(job), interval_s=0.001)
+    expected = CALL.bound
+    if then != "crash":
+        await asyncio.sleep(CALL.duration_s + (0.005 if then == "status" else 0.11))
+        expected = CALL.price
+    if then == "status":
+        await node.client.ask(requests.process(job.name))
+    assert await billed_after_crash(world, node, job) == expected.cost_microusd
+
+
+@simulated
+async def test_cost_beyond_the_reservation_is_committed_at_once(world):
+    (node,) = await funded_cluster(world, "a", is_member=False)
+    call = CALL._replace(bound=Amount(CALL.bound.energy_uj, 1))
+    job = await world.submit(node, "j", Script((Sleep(1), call, Sleep(100))), **LIMITED)
+    await world.until(lambda: granted(job), interval_s=0.001)
+    await asyncio.sleep(CALL.duration_s + 0.005)
+    assert await billed_after_crash(world, node, job) == CALL.price.cost_microusd
