@@ -42,6 +42,12 @@ class Job:
         self.purse = Purse(None, energy_from=self.energy)
         self.inbox = deque()
 
+    def top_ups(self):
+        economy = SimpleNamespace(
+            ledger=self.ledger, income_mw=lambda _: 0, has_income=lambda _: False
+        )
+        return TopUps(economy, accepts_jobs=True, job_count=lambda _: 1)
+
     def settle(self, entry):
         self.ledger.settle(1, self.slot)
 
@@ -82,7 +88,7 @@ def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
         energy_max_uj=limit,
         top_up=rng.random() < 0.5,
     )
-    top_ups, in_flight, invoice = TopUps(job.ledger, accepts_jobs=True), [], 0
+    top_ups, in_flight, invoice = job.top_ups(), [], 0
     for _ in range(300):
         match rng.randrange(6):
             case 0 | 1:
@@ -125,7 +131,7 @@ def test_node_keeps_funds_only_for_jobs_that_are_due(start_after_ns, refilled):
     job.settle(job.entry)
     later = ProcessConfig(name="q", account="a", funds_uj=70, start_after_ns=start_after_ns)
     entries = [job.entry, ProcessEntry(2, later, job.entry.admitted)]
-    assert TopUps(job.ledger, accepts_jobs=True).refill(entries, {}, 0) == {1: refilled}
+    assert job.top_ups().refill(entries, {}, 0) == {1: refilled}
 
 
 def test_account_is_charged_before_process_balance():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 
 from engine.driver_harness import Harness
 from maxwell.engine import engine as engine_module
-from maxwell.engine.core import idle_jobs, process_state
+from maxwell.engine.core import idle_jobs, process_state, working_balance
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
 from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus, ProcessEntry
 from maxwell.engine.core.receipt_hooks import Accounting
@@ -108,6 +109,26 @@ def test_job_that_wakes_is_billed(node: Node) -> None:
     node.run_until(lambda: node.engine.economy.ledger.statement(entry.pid).burned > before_uj)
 
 
+def test_small_balance_pays_for_a_burst_that_ends_before_its_cell_notices(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(working_balance, "SPARE_DIVISOR", 10**18)
+    monkeypatch.setattr(working_balance, "NEEDED_CPU_MS", 10)
+    os.mkfifo(gate := node.base / "burst")
+    script = f"echo ready; read line < {gate}; ulimit -t 1; while :; do :; done"
+    entry = node.script(script, default_budget_uj=10**9, bid_ppm=None)
+    cell, tree = node.engine.cell_pool.command_cell, node.driver._trees[entry.pid]
+    os.kill(cell.pid, signal.SIGSTOP)
+    try:
+        gate.write_text("go\n")
+        node.run_until(lambda: tree.is_over)
+    finally:
+        os.kill(cell.pid, signal.SIGCONT)
+    node.run_until(lambda: entry.exit_status)
+    assert entry.record().energy_uj > 10 * entry.opening_credits
+    assert entry.record().uncollected_uj == 0
+
+
 def test_status_and_final_bill_include_unsettled_rent(node: Node) -> None:
     entry, engine = node.script("echo ready; exec sleep 600"), node.engine
     paid = entry.paid_credits
@@ -154,7 +175,7 @@ def test_paused_job_resumes_once_its_account_can_pay(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(TopUps, "_refill_amount", lambda *_, **__: 0)
+        patch.setattr(TopUps, "refill", lambda *_: {})
         entry = node.start("spin", top_up=True, on_broke="pause", funds_uj=10**6)
         node.run_until(lambda: entry.slot and entry.slot.state == PAUSED_STATE and entry.is_steady)
     node.engine.end_epoch()

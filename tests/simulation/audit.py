@@ -5,12 +5,14 @@ from collections import Counter, defaultdict
 from maxwell.audit.run import audit_folder
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.transport.jetstream import SUBJECTS
-from maxwell.daemon.main_loop import OPENING_S
+from maxwell.daemon.main_loop import OPENING_S, PROCESSES_MAX
 from maxwell.errors import InternalError
 from maxwell.grants.token import PREFIX
 from maxwell.records.model_bill import total
+from maxwell.rent import rent_per_second
 from simulation import charges
 from simulation.charges import Bounds
+from simulation.machine.host import MEMORY_BYTES
 
 DAY_S = 86_400
 
@@ -70,6 +72,8 @@ class Audit:
 
     def _check_minting(self, node):
         ledger, cap_mw = node.ledger, node.daemon.engine.config.power_mw or 0
+        if node.config.power_mw is None and node.config.budget_uj is None:
+            cap_mw += rent_per_second(MEMORY_BYTES, PROCESSES_MAX) // 1_000 + 1
         budget, issued = ledger.minted("budget"), ledger.minted("opening") + ledger.minted("power")
         self._require(
             budget == node.first_budget_uj

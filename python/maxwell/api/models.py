@@ -137,7 +137,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     cause: Cause | str | None = None
     """Why the process ended; None while it is active. Later versions may add values."""
     reason: str | None = None
-    """The cause in words, or the limit that a pending process waits for. The text may change."""
+    """The cause in words, or what an active process or batch waits for. The text may change."""
     exit_code: int | None = None
     restarts: int = 0
     """Number of times the process was restarted."""

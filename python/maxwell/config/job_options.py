@@ -333,8 +333,8 @@ JOB_OPTIONS: Final = (
         "funds", schema=1, read=lambda table, key: table.energy_uj(key, default=None),
         field="funds_uj", is_grantable=True,
         flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit",
-            "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, refilled up "
-            "to --energy-max, or up to 10kJ with --spend-max, or up to 1MJ per GPU]"),
+            "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, or refills "
+            "up to --energy-max, 10kJ with --spend-max, or 1MJ per GPU]"),
     ),
     JobOption(
         "top_up", schema=1, read=_switch, is_grantable=True,

@@ -97,6 +97,8 @@ def read_process(
     has_explicit_funds = table.has("funds")
     if not (has_explicit_funds or config.top_up):
         config = _with_default_budget(config)
+    elif not has_explicit_funds:
+        config = msgspec.structs.replace(config, has_default_funds=True)
     is_single = config.count == 1 and config.parallel is None
     if is_single and config.command and table.has("count"):
         config = msgspec.structs.replace(config, env=member_config(config, 1).env)

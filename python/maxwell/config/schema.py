@@ -351,7 +351,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     guest_folder: str = ""
     """A VM's working directory in the guest, if `folder` is a copy of it. Set by the cluster."""
     has_default_funds: bool = False
-    """Whether a grant's job omitted `funds` and so may start with less. Set by the daemon."""
+    """Whether a job with `top_up` or a grant omitted `funds`, and so may start with less."""
     cores: int = 1
     """Number of CPU cores that a command bids for, or `ALL_CORES`."""
     gpus: int = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
+from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.storage.database import Store
@@ -32,6 +33,10 @@ class DaemonHost:
 
     clock: Clock = SYSTEM_CLOCK
     jobs: JobRuntime = JobRuntime()
+
+    def memory_bytes(self) -> int:
+        """Returns the size of the machine's memory."""
+        return physical_memory_bytes()
 
     def reclaim(self, state: Path) -> MeterFiles:
         """Kills the processes that the previous daemon left, and returns their usage counters.

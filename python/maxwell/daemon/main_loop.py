@@ -31,6 +31,7 @@ from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
+from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -52,7 +53,8 @@ class Daemon:
     """The `maxwell up` daemon.
 
     Args:
-        config: node settings. Without a power cap or budget, the cap is the full-load power.
+        config: node settings. Without a power cap or budget, the cap is the full-load power, and
+            the income also covers the rent of a full machine.
         state: the state directory.
         file_config: the remaining sections of the node's configuration file.
         listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
@@ -104,9 +106,11 @@ class Daemon:
         self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
         model = host.jobs.energy_model(config, on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
-        self._has_default_cap = config.power_mw is None and config.budget_uj is None
-        if self._has_default_cap:
+        self._rent_mw = 0
+        if config.power_mw is None and config.budget_uj is None:
             config = msgspec.structs.replace(config, power_mw=full_mw)
+            # Rounded up. A credit per millisecond is a milliwatt.
+            self._rent_mw = -(-rent_per_second(host.memory_bytes(), PROCESSES_MAX) // 1_000)
         self._cluster = cluster
         if cluster is not None:
             heat = None if file_config is None else file_config.heat
@@ -115,7 +119,8 @@ class Daemon:
         self.config: Final = config
         self._opening_uj = 0
         if config.power_mw is not None:
-            self._opening_uj = max(0, config.power_mw - model.idle_power_mw) * 1_000 * OPENING_S
+            income_mw = max(0, config.power_mw - model.idle_power_mw) + self._rent_mw
+            self._opening_uj = income_mw * 1_000 * OPENING_S
         self._stopping = False
         self._wakeup: ResultQueue[None] | None = None
 
@@ -196,7 +201,8 @@ class Daemon:
             processes_max=PROCESSES_MAX,
             recovered=recovered,
         )
-        engine.economy.has_default_cap = self._has_default_cap
+        if self._rent_mw:
+            engine.economy.use_default_cap(self._rent_mw)
         persistent.track(engine.processes, engine.economy)
         prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
         compile_queue = stack.enter_context(

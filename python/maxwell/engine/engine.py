@@ -17,6 +17,7 @@ from maxwell.engine.core.process_state import MOVED, TREND_NS, ExitStatus, Proce
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
 from maxwell.engine.core.start_gate import StartGate
 from maxwell.engine.core.subsystem_interface import UsageStore
+from maxwell.engine.core.working_balance import WorkingBalance, working_balance
 from maxwell.errors import GuestError
 from maxwell.records.run_metrics import exit_event_fields
 
@@ -129,6 +130,7 @@ class Engine(ABC):
         """
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
+        entry.working_balance = self._working_balance(process, admitted)
         self.driver_of(process).register(entry)
         entry.registered_s = self.clock.source.wall_s()
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
@@ -136,6 +138,21 @@ class Engine(ABC):
             entry.warnings = self.driver_of(process).start_warnings(process)
         self.processes.add(entry)
         return entry
+
+    def _working_balance(
+        self, process: ProcessConfig, admitted: PreparedWorkload | None
+    ) -> WorkingBalance | None:
+        if self._is_run:
+            return None  # A run mints the funds of its processes, so that none waits.
+        power_mw = self.model.core_power_mw
+        return working_balance(process, admitted, cells=self.config.cells, core_power_mw=power_mw)
+
+    def start_credits(
+        self, process: ProcessConfig, admitted: PreparedWorkload | None = None
+    ) -> int:
+        """Returns `ProcessEntry.start_credits` for a job that has not been added yet."""
+        sizes = self._working_balance(process, admitted)
+        return process.funds_uj if sizes is None else min(process.funds_uj, sizes.needed())
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards all state of an exited process."""
@@ -298,7 +315,7 @@ class Engine(ABC):
             self._settle_awake()
 
     def _is_top_up_urgent(self) -> bool:
-        """Returns whether a process could go bankrupt before the next regular settlement."""
+        """Returns whether a process could run short before the next regular settlement."""
         if self.clock.is_virtual:  # Released runs must replay exactly.
             return False
         if self.clock.elapsed_ns - self._settled_ns < URGENT_TOP_UP_NS:
@@ -307,7 +324,7 @@ class Engine(ABC):
             self._idle_jobs.wake_changed()
         processes = self.processes
         return any(
-            entry.is_scheduled and entry.is_refilled and entry.is_low(processes.slot(entry))
+            entry.is_scheduled and entry.needs_refill(processes.slot(entry))
             for entry in processes.awake.values()
         )
 

@@ -6,6 +6,7 @@ from collections import Counter, OrderedDict
 from typing import TYPE_CHECKING, cast
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
+from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.pending_jobs import PendingJobs
 from maxwell.engine.core.process_state import CELLS_LOST, MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
@@ -194,24 +195,27 @@ class Placement(Subsystem):
             return
         economy = self._engine.economy
         balance = economy.ledger.balance(entry.config.account)
-        if balance < entry.funds_credits and self._waits_for_funds(entry):
-            self._leave_queues(entry)  # It must not hold up the jobs that can pay.
+        is_short = balance < entry.start_credits
+        if is_short and self._waits_for_funds(entry):
+            self._wait_for_credits(entry)
             return
+        entry.credit_wait = ""
         if not (self._has_gpus(entry) and (cells := self._cells_with_room(entry, cells))):
             return
-        if balance < entry.funds_credits and _accepts_less(entry):
+        if is_short and self._accepts_less(entry):
             entry.reduced_funds_uj = max(1, balance)
         try:
             self._listeners.open(entry)
-            credits = economy.open_lease(entry)
+            credits = economy.open_lease(entry, self._processes.account_size(entry))
         except ConfigError as error:
             self._fail_start(entry, error.message)
             return
         except InsufficientEnergy as error:
             self._listeners.release(entry)
-            self._leave_queues(entry)
             if economy.may_wait(entry):
+                self._wait_for_credits(entry)
                 return
+            self._leave_queues(entry)
             limit_uj, needed_uj = entry.config.energy_max_uj, entry.admitted.admission_credits
             entry.limit_reached = (
                 limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
@@ -236,7 +240,18 @@ class Placement(Subsystem):
         """Returns whether a process that its account cannot fund yet stays pending."""
         if entry.config.batch in self._processes.batch_sizes:
             return True  # The batch's running jobs refund their balances when they exit.
-        return not _accepts_less(entry) and self._engine.economy.may_wait(entry)
+        return not self._accepts_less(entry) and self._engine.economy.may_wait(entry)
+
+    def _accepts_less(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process starts with what its account has, even if it needs more."""
+        is_granted = entry.config.account in self._engine.economy.payers
+        return (is_granted and entry.config.has_default_funds) or entry.continuation is not None
+
+    def _wait_for_credits(self, entry: ProcessEntry) -> None:
+        self._leave_queues(entry)  # It must not hold up the jobs that can pay.
+        economy = self._engine.economy
+        if economy.common_account and not entry.credit_wait:  # The advice is for a daemon.
+            entry.credit_wait = start_wait(economy, entry.config, entry.start_credits)
 
     def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
         status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
@@ -267,9 +282,9 @@ class Placement(Subsystem):
         self._uncount(entry)
         entry.cell, self._cell_of[entry.pid] = cell.number, cell
         self._limits.add(entry, cell)
-        horizon = (
-            config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
-        )
+        sizes = entry.working_balance
+        full_credits = config.funds_uj if sizes is None else sizes.full_credits
+        horizon = config.horizon_uj or self._horizon_uj or max(1, full_credits // HORIZON_DIVISOR)
         # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
@@ -364,11 +379,6 @@ class Placement(Subsystem):
         cells = [cell for cell in cells if not self._limits.cell_shortage(entry, cell)] or cells
         credits, entry.parked_credits = credits - entry.parked_credits, 0
         self.send(entry, economy.reopen_lease(entry, credits), min(cells, key=_runnable))
-
-
-def _accepts_less(entry: ProcessEntry) -> bool:
-    """Returns whether a process starts with what its account has, if that is below its funds."""
-    return entry.config.has_default_funds or entry.continuation is not None
 
 
 def _runnable(cell: Cell) -> int:

@@ -57,6 +57,10 @@ class PowerMint:
         idle_power_mw: the node's idle power.
         shares_ppm: income share by account; the sum is at most 1,000,000.
 
+    Attributes:
+        rent_mw: further income, which pays for memory and not for power. It stops while `set_cap`
+            has cut the cap, so that the cut leaves less for CPU time.
+
     Raises:
         ConfigError: MX1013 if the cap is not above idle power, MX1014 if the shares exceed 1.
     """
@@ -76,6 +80,7 @@ class PowerMint:
                 hint="use non-negative shares that sum to at most 1",
             )
         self._power_mw = power_mw
+        self.rent_mw = 0
         self._net_mw = power_mw - idle_power_mw
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
         self._minted = dict.fromkeys(self._shares_ppm, 0)
@@ -94,8 +99,8 @@ class PowerMint:
 
     @property
     def net_mw(self) -> int:
-        """The maximum minting rate: the power cap minus idle power."""
-        return self._net_mw
+        """The maximum minting rate: the power cap minus idle power, plus `rent_mw`."""
+        return self._net_mw + self.rent_mw
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
         """Sets the accounts' income shares, effective from the end of the last epoch."""
@@ -135,9 +140,11 @@ class PowerMint:
             )
         # One milliwatt for one nanosecond is one picojoule.
         delta_ns = elapsed_ns - self._elapsed_ns
-        cap_uj, self._cap_pj = divmod(self._cap_pj + self._power_mw * delta_ns, _PJ_PER_UJ)
+        rent_pj = self.rent_mw * delta_ns if self._cap_ppm == PPM else 0
+        cap_pj = self._cap_pj + self._power_mw * delta_ns + rent_pj
+        cap_uj, self._cap_pj = divmod(cap_pj, _PJ_PER_UJ)
         ledger.sums.cap_uj += cap_uj
-        self._granted_pj += self._net_mw * delta_ns * self._cap_ppm // PPM
+        self._granted_pj += self._net_mw * delta_ns * self._cap_ppm // PPM + rent_pj
         self._elapsed_ns = elapsed_ns
         self._system_uj = max(self._system_uj, system_uj)
         available_pj = max(0, self._granted_pj - self._system_uj * _PJ_PER_UJ - self._base_pj)

@@ -6,7 +6,15 @@ inserts `LABELS` into the web UI when it serves the page.
 
 from __future__ import annotations
 
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.api.models import Process
+
+NOTICE_AGE_MS: Final = 1_000
+"""Any job may wait this long to start."""
 
 LABELS: Final = {
     "born": "starting",
@@ -42,6 +50,19 @@ def state_label(state: str, *, paused: bool = False) -> str:
     ('running', 'sleeping', 'outbid')
     """
     return "paused" if paused and state in {"broke", "pending"} else LABELS.get(state, state)
+
+
+def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
+    """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
+    names: dict[str, list[str]] = {}
+    for job in processes:
+        is_shown = job.outcome or job.paused or job.paused_by_user or job.awaits_gpus
+        if job.reason and not is_shown and job.age_ms >= NOTICE_AGE_MS:
+            names.setdefault(job.reason, []).append(job.name)
+    return {
+        reason: f"{first} and {len(rest):,} more are {reason}" if rest else f"{first} is {reason}"
+        for reason, (first, *rest) in names.items()
+    }
 
 
 def outcome_label(process: ExitInfo) -> str:

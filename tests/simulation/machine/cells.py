@@ -17,13 +17,11 @@ from maxwell.engine.core.worker_protocol import (
     UnknownProcess,
     Withdrawn,
 )
-from maxwell.rent import RENT_PER_PROCESS
+from maxwell.rent import rent_per_second
 
 SLICE_S = 0.1
 READY, BLOCKED, DEAD, BROKE, PAUSED = 2, 4, 5, 6, 7
-RUNWAY_CREDITS = RENT_PER_PROCESS
-"""A second of rent, which CPU time and model calls leave in a purse."""
-_WITHOUT_EFFECT = {"bid", "quality", "rewards", "tree_power", "weigh"}
+_WITHOUT_EFFECT = {"bid", "quality", "rewards", "tree_power"}
 
 Slot = msgspec.defstruct(
     "Slot", [(name, int, 0) for name in dir(NativeSlot) if not name.startswith("_")], gc=False
@@ -83,6 +81,11 @@ class _Job:
         self.slot = attempt.slot
         self.deadline_ns = deadline_ns
         self.pause_reserve = 0
+
+    @property
+    def runway(self):
+        """A second of rent, which CPU time and model calls leave in a purse."""
+        return rent_per_second(self.slot.memory_bytes)
 
 
 class _Cell:
@@ -187,6 +190,9 @@ class ScriptedCells(CellPool):
         elif op == "kill":
             status = (message[key] for key in ("outcome", "cause", "reason", "exit_code"))
             self._exit(job, *status)
+        elif op == "weigh":
+            job.slot.memory_bytes = message["bytes"]
+            self._publish(job)
         else:
             self._adjust(job, op, message["credits"])
             self._publish(job)
@@ -197,7 +203,7 @@ class ScriptedCells(CellPool):
             slot.funded += credits
             slot.purse += credits
         elif op == "withdraw":
-            taken = max(0, min(credits, slot.purse - RUNWAY_CREDITS))
+            taken = max(0, min(credits, slot.purse - job.runway))
             slot.purse -= taken
             slot.sent += taken
             self._emit(job.cell, Withdrawn(slot.pid, credits, taken))
@@ -232,15 +238,14 @@ class ScriptedCells(CellPool):
     def _tick(self):
         """Charges rent, and gives each runnable job one slice."""
         now_s, now_ms = self._node.loop.time(), self._node.clock.boot_ns() // 1_000_000
-        rent = round(RENT_PER_PROCESS * (now_s - self._ticked_s))
-        self._ticked_s = now_s
+        elapsed_s, self._ticked_s = now_s - self._ticked_s, now_s
         runnable = []
         for job in list(self._jobs.values()):
             slot = job.slot
-            if not self._charge_rent(job, rent):
+            if not self._charge_rent(job, round(job.runway * elapsed_s)):
                 continue
             job.attempt.wait(SLICE_S)
-            if slot.purse <= max(RUNWAY_CREDITS, job.pause_reserve):
+            if slot.purse <= max(job.runway, job.pause_reserve):
                 slot.state = PAUSED if job.pause_reserve else BROKE
             elif self._slots.is_lease_expired(job.index, now_ms):
                 slot.state = BLOCKED
@@ -273,7 +278,7 @@ class ScriptedCells(CellPool):
         if supervisor is not None and supervisor.handle_signal():
             return
         power_mw = self._node.core_power_mw
-        spare = slot.purse - max(RUNWAY_CREDITS, job.pause_reserve)
+        spare = slot.purse - max(job.runway, job.pause_reserve)
         slice_ns = min(slice_ns, -(-spare * 10**6 // power_mw))
         self._node.on_run(attempt)
         used_ns = attempt.run(slice_ns, supervisor and supervisor.call)

@@ -180,6 +180,9 @@ class SimulatedHost(DaemonHost):
         self._node = node
         self.clock, self.jobs = node.clock, _Runtime(node)
 
+    def memory_bytes(self):
+        return MEMORY_BYTES
+
     def reclaim(self, state):
         if self._node.api is not None:
             self._node.api.process.kill()

@@ -15,6 +15,12 @@ class Sleep(NamedTuple):
     duration_s: float
 
 
+class Allocate(NamedTuple):
+    """Sets a command's resident memory."""
+
+    mib: int
+
+
 class Call(NamedTuple):
     """Calls a model. Reserves `bound`, and costs `price`. A refusal makes the program fail.
 
@@ -103,6 +109,9 @@ class Attempt:
             self._is_calling = True
             self.reserved += step.bound
             call(step)
+        elif isinstance(step, Allocate):
+            self.supervisor.weigh(step.mib << 20)
+            del self._steps[0]
         elif isinstance(step, Write):
             self.supervisor.append(step.path, f"{self}\n")
             del self._steps[0]

@@ -51,6 +51,9 @@ class ScriptedSupervisor:
     def call(self, call):
         self._node.gateway.call(self._environ, self, call)
 
+    def weigh(self, memory_bytes):
+        self._report(("used", self.cpu_ns, memory_bytes, 0, 0))
+
     def append(self, path, text):
         with (self.cwd / path.format_map(self._environ)).open("a") as file:
             file.write(text)

@@ -17,7 +17,7 @@ from maxwell.cli.daemon_connection import (
     print_json,
 )
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import terminal_width
+from maxwell.cli.ui.console import print_warning, terminal_width
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
@@ -60,8 +60,12 @@ def command(
                 sys.stdout.write(f"{process.name}\n")
     elif processes or not names:
         from maxwell.observe.process_list_format import process_lines
+        from maxwell.observe.status_text import wait_notices
 
         sys.stdout.writelines(
             f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))
         )
+        sys.stdout.flush()
+        for notice in wait_notices(processes).values():
+            print_warning(notice)
     return code

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.option(
     "--power",
     metavar="POWER",
-    help="Power cap, such as 12W.  [default: enough to keep all cells and GPUs busy]",
+    help="Power cap, such as 12W.  [default: enough for all cells, GPUs and memory]",
 )
 @click.option(
     "--budget",

@@ -1,4 +1,4 @@
-"""Reports the pauses and new warnings of the jobs that the user is waiting for."""
+"""Reports the pauses, waits and new warnings of the jobs that the user is waiting for."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from maxwell.cli.ui.live_warnings import LiveWarnings
 from maxwell.client import requests
 from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
+from maxwell.observe.status_text import wait_notices
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Mapping, Sequence
@@ -27,7 +28,8 @@ def warn_while_waiting(
 ) -> Generator[LiveWarnings]:
     """Polls the named jobs and batches in a background thread, and warns once per pause.
 
-    Also prints the warnings of running jobs, except those that `announced` has for their names.
+    Also prints each reason for which they wait, and the warnings of running jobs, except those that
+    `announced` has for their names.
     """
     done, printing = threading.Event(), threading.Lock()
     live = LiveWarnings()
@@ -36,6 +38,7 @@ def warn_while_waiting(
         interval_s = POLL_INTERVAL_S
         previous: set[tuple[str, bool, int]] = set()
         reported: set[tuple[str, bool, int]] = set()
+        waits: set[str] = set()
         with SyncNode(node.address) as client:
             while not done.wait(interval_s):
                 interval_s = min(interval_s * 1.2, POLL_INTERVAL_MAX_S)
@@ -53,6 +56,10 @@ def warn_while_waiting(
                         if stalled - reported and not done.is_set():
                             name, by_user, _ = min(stalled - reported)
                             _warn(name, len(stalled), by_user=by_user)
+                        for reason, notice in wait_notices(() if done.is_set() else jobs).items():
+                            if reason not in waits:
+                                waits.add(reason)
+                                print_warning(notice)
                         for job in () if done.is_set() else jobs:
                             known = (*announced.get(job.name, ()), *job.fleet_warnings)
                             for text in (text for text in job.warnings if text not in known):

@@ -60,12 +60,15 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
 
 def describe_funding_wait(row: JobRow) -> str:
     """Explains that a job lacks the funds to leave its home node; empty if they are reserved."""
-    if row.grants:
-        return ""
+    return "" if row.grants else f"It is {funding_wait(row)}.\n"
+
+
+def funding_wait(row: JobRow) -> str:
+    """Describes the wait for the credits that a job needs on another node, and what to change."""
     return (
-        f"It is waiting for account {row.account!r} on node {row.home} to have "
-        f"{format_energy(row.funds)} available, which must be reserved before the job can start "
-        "on another node.\n"
+        f"waiting for account {row.account!r} on node {row.home} to have "
+        f"{format_energy(row.funds)} available, which must be reserved before a job can start "
+        "on another node; lower --funds, or give the account more credits"
     )
 
 
@@ -149,7 +152,7 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         price_ppm=0,
         memory_bytes=0,
         cause=cause,
-        reason=failure,
+        reason=funding_wait(row) if row.state == "waiting" and not row.grants else failure,
         warnings=row.warnings,
         outcome="lost" if row.state == "ended" else None,
         node=node,

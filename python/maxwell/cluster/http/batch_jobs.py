@@ -34,6 +34,8 @@ class Batch:
     """The indexes of the jobs that no node has claimed."""
     funds_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Makes the jobs get their funds in order."""
+    is_underfunded: bool = False
+    """Whether a job waits for the account to reserve its funds."""
 
     @property
     def kill_reason(self) -> str | None:

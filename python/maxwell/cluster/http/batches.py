@@ -15,7 +15,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import is_delivering, process_of, with_cost, with_delivery
+from maxwell.cluster.core.job_status import (
+    funding_wait,
+    is_delivering,
+    process_of,
+    with_cost,
+    with_delivery,
+)
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.http.batch_window import BatchWindow
@@ -130,7 +136,8 @@ class BatchSubmitter:
             return
         self._needs_sync = False
         await self._refund(list(exits))
-        request = SyncBatches(list(exits.values()), wanted, is_full)
+        waits = {n: funding_wait(b.template) for n, b in self._batches.items() if b.is_underfunded}
+        request = SyncBatches(list(exits.values()), wanted, is_full, waits)
         response = await self._engine.request(request, ClusterBatches)
         for job in exits:
             self._forget(job)
@@ -331,8 +338,9 @@ class BatchSubmitter:
                     if not (is_short and (may_refund or await billing.expects_credits(account))):
                         raise
                 else:
-                    job.is_funded = True
+                    job.is_funded, batch.is_underfunded = True, False
                     return share
+                batch.is_underfunded = True
                 self._underfunded += 1
                 try:
                     await asyncio.sleep(
@@ -340,4 +348,5 @@ class BatchSubmitter:
                     )
                 finally:
                     self._underfunded -= 1
+        batch.is_underfunded = False
         return ""

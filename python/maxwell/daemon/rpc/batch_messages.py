@@ -95,6 +95,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     """The index up to which jobs should leave the queue if they may, by batch number."""
     is_full: bool = False
     """Whether to list every batch in full, instead of the changes since the previous response."""
+    credit_waits: dict[int, str] = {}
+    """Why a batch's next job waits for credits, by batch number."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):

@@ -280,27 +280,27 @@ class AccountManager:
             InsufficientEnergy: MX1301 if neither the balance nor future income covers the funds.
             NodeError: MX2002 if the account does not exist.
         """
-        name = process.account
+        name, needed = process.account, self._engine.start_credits(process)
         ledger = self._engine.economy.ledger
         if name in ledger.grants:
-            if ledger.balance(name) < process.funds_uj:
+            if ledger.balance(name) < needed:
                 raise InsufficientEnergy(
                     f"grant has {format_energy(ledger.balance(name))} left, but process "
-                    f"{process.name!r} requires {format_energy(process.funds_uj)}",
+                    f"{process.name!r} requires {format_energy(needed)}",
                     hint="lower --funds, or ask for a larger grant",
                 )
             return
         if name != DEFAULT_ACCOUNT and any(account.name == name for account in new_accounts):
             return
         balance = self._engine.economy.ledger.balance(self.require(name))
-        if max(balance, self._income_cap(name)) >= process.funds_uj:
+        if max(balance, self._income_cap(name)) >= needed:
             return
         detail = f"can accumulate at most {format_energy(self._income_cap(name))} of income"
         if self._shares[name] == 0:
             detail = f"has {format_energy(balance)}"
         raise InsufficientEnergy(
             f"account {name!r} {detail}, but process {process.name!r} requires "
-            f"{format_energy(process.funds_uj)}",
+            f"{format_energy(needed)}",
             hint="lower its --funds, or fund the account; --energy-max limits a job without "
             "reserving the energy in advance",
         )
@@ -366,6 +366,6 @@ def log_mint_limits(engine: AuctionEngine) -> None:
         engine.clock.elapsed_ns,
         opening_credits=ledger.minted("opening"),
         budget_credits=ledger.minted("budget"),
-        power_mw=engine.config.power_mw or 0,
+        power_mw=(engine.config.power_mw or 0) + engine.economy.rent_mw,
         covers_gpus=engine.economy.has_default_cap,
     )

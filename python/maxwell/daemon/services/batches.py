@@ -18,6 +18,7 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
+from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.exit_causes import Cancellation
@@ -51,6 +52,8 @@ class _Batch:
     """None while the module is recompiled after a daemon restart."""
     synced: batch_messages.ClusterBatch | None = None
     """The state that `sync` last reported, without the template and the indexes."""
+    credit_wait: str = ""
+    """Why the next job waits for credits, in words; empty if it does not."""
 
     @property
     def config(self) -> ProcessConfig:
@@ -70,7 +73,10 @@ class _Batch:
         return len(self.cursor.active) < (self.config.parallel or 0)
 
     def status(self, clock: Clock, bytes_max: int = TEXT_BYTES_MAX) -> api.Process:
-        return batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
+        status = batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
+        has_next = self.template.cluster_job or (self.has_queued and self.has_free_slot)
+        is_waiting = self.credit_wait and has_next and status.outcome is None
+        return replace(status, reason=self.credit_wait) if is_waiting else status
 
 
 class BatchManager:
@@ -117,6 +123,7 @@ class BatchManager:
         """The cluster batches that have changed since the last `sync`, or have a start delay."""
         self._synced: dict[int, _Batch] = {}
         self._ended: set[int] = set()
+        self._underfunded: set[int] = set()
         self._quiesce_deadline_s: float | None = None
 
     # Queries.
@@ -155,11 +162,13 @@ class BatchManager:
         return name in self._batches
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
-        """Returns a batch's newest job if it is waiting for GPUs or at one of the host's limits."""
+        """Returns a batch's newest job if it is waiting for credits, GPUs or a host limit."""
         if (batch := self._batches.get(name)) is None:
             return None
         entry = self._engine.processes.by_name.get(member_name(name, batch.cursor.last_index))
-        return entry if entry and entry.awaits_resources and entry.exit_status is None else None
+        if entry is None or entry.exit_status is not None:
+            return None
+        return entry if entry.awaits_resources or (entry.credit_wait and not entry.placed) else None
 
     def check_is_process(self, name: str) -> None:
         """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""
@@ -358,24 +367,30 @@ class BatchManager:
         batch.cursor.active.add(batch.cursor.last_index)
         self._save(batch)
 
-    def _can_fund_next(self, batch: _Batch) -> bool:
-        """Returns whether the account covers the next job and all jobs waiting to restart."""
+    def _can_fund_next(self, batch: _Batch, credits: int) -> bool:
+        """Returns whether the account has `credits` for the next job and each one that waits."""
         config, active = batch.config, batch.cursor.active
-        spare = self._engine.economy.ledger.balance(config.account) - config.funds_uj
-        if not 0 <= spare < len(active) * config.funds_uj:
+        spare = self._engine.economy.ledger.balance(config.account) - credits
+        if not 0 <= spare < len(active) * credits:
             return spare >= 0  # The result does not depend on how many jobs are waiting.
         funded = self._engine.processes.batch_sizes[config.name]
-        return spare >= (len(active) - funded) * config.funds_uj
+        return spare >= (len(active) - funded) * credits
 
     def _start(self, batch: _Batch) -> bool:
         """Starts a batch's next job, or returns False if it has to wait."""
         engine = self._engine
         if batch.admitted is None or len(engine.processes.current) >= engine.processes.capacity:
             return False
-        if self.waiting_job(batch.config.name) is not None:
+        newest = self.waiting_job(batch.config.name)
+        if newest is not None and newest.awaits_resources:
             return False
-        if batch.cursor.active and not self._can_fund_next(batch):
+        credits = engine.start_credits(batch.config, batch.admitted)
+        if batch.cursor.active and not self._can_fund_next(batch, credits):
+            batch.credit_wait = batch.credit_wait or start_wait(
+                engine.economy, batch.config, credits
+            )
             return False  # Active jobs refund their balances when they exit.
+        batch.credit_wait = ""
         self._take_index(batch)
         config = member_config(batch.config, batch.cursor.last_index)
         self.forget(config.name)
@@ -434,6 +449,10 @@ class BatchManager:
             batch = self._synced.get(number)
             while batch and batch.cursor.last_index < last_index and self._is_due(batch):
                 self._take_index(batch)
+        for number in self._underfunded | request.credit_waits.keys():
+            if batch := self._synced.get(number):
+                batch.credit_wait = request.credit_waits.get(number, "")
+        self._underfunded = set(request.credit_waits)
         if request.is_full:
             self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}
             for batch in self._unsynced.values():

@@ -211,17 +211,10 @@ def _active_text(entry: ProcessEntry) -> str:
     ]
     if process.state == "pending":
         left_ns = entry.config.start_after_ns - entry.seen_ns
-        why = (
-            f"waiting for account {process.account!r} to have {joules(entry.funds_credits)} "
-            "available"
-        )
-        if entry.config.home_account:
-            why += " on the node that runs the job, which advances its funds"
+        why = "starting now"
         if entry.waiting_reason is not None:
             why = entry.waiting_reason
-        elif entry.placed:
-            why = "starting now"
-        elif left_ns > 0:
+        elif left_ns > 0 and not entry.placed:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
     elif entry.awaits_resume:
@@ -255,6 +248,8 @@ def _active_text(entry: ProcessEntry) -> str:
             "It gets no CPU time because its bid is below the minimum of 1 credit/µJ. Raise the "
             f"bid with `maxwell bid {process.name} 1`."
         )
+    elif entry.credit_wait:
+        lines.append(f"It is {entry.credit_wait}.")
     elif process.bankrupt_in_ms is not None and not (entry.gpus and entry.is_refilled):
         lines.append(
             f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 from maxwell.config.schema import GPU_FLOAT_UJ
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
-from maxwell.market.mint import make_mint, open_books
+from maxwell.market.mint import PowerMint, make_mint, open_books
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -62,6 +63,7 @@ class Economy:
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
         has_default_cap: whether the power cap is a node's default, which does not limit GPUs.
+        rent_mw: the income that a default cap adds for rent.
         payers: maps each grant's account to the account that funded it. Processes paid by a grant
             bid and receive income under the funding account, so splitting a grant gives no
             advantage.
@@ -87,13 +89,14 @@ class Economy:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
         self.has_default_cap = False
+        self.rent_mw = 0
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.remote_jobs: Collection[int] = ()
         self.payers: Final = self.ledger.grants.payers
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
-        self._mints_income = fleet.node.power_mw is not None
-        self._income_ppm = fleet.income_shares_ppm if self._mints_income else {}
+        self.has_power_cap: Final = fleet.node.power_mw is not None
+        self._income_ppm = fleet.income_shares_ppm if self.has_power_cap else {}
         if ledger is None:
             self._mint = open_books(
                 fleet, self.ledger, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure
@@ -146,13 +149,18 @@ class Economy:
             history.keep_only({*successors, *self.remote_jobs})
         self.rewards.track()
 
-    def open_lease(self, entry: ProcessEntry) -> int:
-        """Funds a process from its account and returns its balance after the compilation fee.
+    def open_lease(self, entry: ProcessEntry, jobs: int = 1) -> int:
+        """Funds one of an account's `jobs` and returns its balance after the compilation fee.
 
         Raises:
             InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
         """
-        self.ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
+        credits, account = entry.start_credits, entry.config.account
+        if (sizes := entry.working_balance) is not None:
+            spare = sizes.affordable(self.ledger.balance(account), jobs)
+            credits = max(credits, min(spare, entry.funds_credits))
+        self.ledger.lease(entry.pid, account, credits)
+        entry.opening_credits = credits
         try:
             self.ledger.admission(entry.pid, entry.admitted.admission_credits)
         except InsufficientEnergy:
@@ -165,7 +173,17 @@ class Economy:
 
     def has_income(self, account: str) -> bool:
         """Returns whether an account receives credits over time."""
-        return self._mints_income and account in self._income_ppm
+        return self.has_power_cap and account in self._income_ppm
+
+    def income_mw(self, account: str) -> int:
+        """Returns the highest rate of an account's share of new credits, rounded down."""
+        return self.net_mw * self._income_ppm.get(account, 0) // PPM
+
+    def use_default_cap(self, rent_mw: int) -> None:
+        """Marks the power cap as a node's default, and issues `rent_mw` in addition to it."""
+        assert isinstance(self._mint, PowerMint), "BUG: a default cap without a power cap"
+        self.has_default_cap = True
+        self.rent_mw = self._mint.rent_mw = rent_mw
 
     def cover_gpus(self, account: str, energy_uj: int = 0, *, cards: int = 0) -> None:
         """Under a default power cap, mints the credits for energy that an account's GPUs used.

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.vm_status import Continuation, VmStatus
+    from maxwell.engine.core.working_balance import WorkingBalance
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.reply_record import ReplyRecord
 
@@ -203,6 +204,14 @@ class ProcessEntry:
         """Whether the cluster must store this job's usage, as another node may restart the job."""
         self.reduced_funds_uj: int | None = None
         """This attempt's funds, if its grant has less left than the default funds."""
+        self.working_balance: WorkingBalance | None = None
+        """Set if a daemon sizes the balance, because the job is refilled and has no `funds`."""
+        self.opening_credits = 0
+        """The credits that the account paid to start the process."""
+        self.needed_credits = 0
+        """The balance that a daemon's latest top-up aimed for, before anything to spare."""
+        self.credit_wait = ""
+        """Why the process waits for credits, in words; empty if it does not."""
         self.refilled_credits = 0
         """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
@@ -252,6 +261,17 @@ class ProcessEntry:
         rent_credits = LOW_BALANCE_RENT_S * rent_per_second(slot.memory_bytes)
         return slot.pid == self.pid and slot.purse < rent_credits
 
+    def needs_refill(self, slot: Slot) -> bool:
+        """Returns whether `slot` shows that a top-up should not wait for a regular settlement."""
+        return self.is_refilled and (
+            self.is_low(slot) or (slot.pid == self.pid and 2 * slot.purse < self.needed_credits)
+        )
+
+    @property
+    def memory_bytes(self) -> int:
+        """The resident memory at the latest settlement."""
+        return 0 if self.slot is None else self.slot.memory_bytes
+
     @property
     def is_steady(self) -> bool:
         """Whether the process used no energy between its latest samples."""
@@ -296,7 +316,7 @@ class ProcessEntry:
 
     @property
     def waiting_reason(self) -> str | None:
-        """Why the process is waiting, for the disk, at a limit of the host or for the operator."""
+        """Why the process is waiting: for the disk, credits, the operator or other resources."""
         if self.awaits_resume:
             return "paused until `maxwell resume`"
         if self.awaits_commit:
@@ -305,9 +325,9 @@ class ProcessEntry:
             return self.gpu_wait
         if self.gpu is not None and self.gpu.is_throttled:
             return "paused until it has the credits for its GPUs"
-        if not self.shortage:
-            return None if self.calls is None else self.calls.hold.notice
-        return f"waiting for another job to exit, because of {self.shortage}"
+        if self.shortage:
+            return f"waiting for another job to exit, because of {self.shortage}"
+        return (None if self.calls is None else self.calls.hold.notice) or self.credit_wait or None
 
     @property
     def has_failed(self) -> bool:
@@ -407,12 +427,18 @@ class ProcessEntry:
 
     @property
     def funds_credits(self) -> int:
-        """The initial balance: the configured funds, capped at what is left of `energy_max`."""
+        """The largest initial balance: the configured funds, up to what is left of `energy_max`."""
         funds_uj = self.reduced_funds_uj or self.config.funds_uj
         limit_uj = self.config.energy_max_uj
         return (
             funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
         )
+
+    @property
+    def start_credits(self) -> int:
+        """The least that the account must have for the process to start."""
+        sizes = self.working_balance
+        return self.funds_credits if sizes is None else min(self.funds_credits, sizes.needed())
 
     @property
     def earlier_usage(self) -> ProcessRecord | None:
@@ -448,11 +474,14 @@ class ProcessEntry:
         state: ProcessState = "dead" if self.exit_status else "pending"
         if slot is not None and self.exit_status is None:
             state = STATES.get(slot.state, "ready")
-        paused = self.is_paused
+        paused, is_kept_up = self.is_paused, self.working_balance and not self.credit_wait
         if slot is not None and paused:
-            bankrupt_in_s = slot.purse / rent_per_second(slot.memory_bytes)
+            left = slot.purse
             if held_credits := self.held_credits:
-                bankrupt_in_s = min(slot.purse, held_credits) / rent_per_second(slot.memory_bytes)
+                left = held_credits if is_kept_up else min(left, held_credits)
+            bankrupt_in_s = left / rent_per_second(slot.memory_bytes)
+        elif is_kept_up:
+            bankrupt_in_s = None  # The balance falls only until the next top-up.
         return ProcessView(
             name=self.name,
             account=self.config.account,

@@ -119,6 +119,10 @@ class ProcessTable:
         yield from rested.values()
         yield from (entry for entry in self.awake.values() if entry.is_alive)
 
+    def account_size(self, entry: ProcessEntry) -> int:
+        """Returns the number of active processes with the account and home node of this one."""
+        return len(self.by_account[_account_key(entry)])
+
     def account_samples(self) -> Iterator[ProcessEntry]:
         """Yields at least one live process of each account and home node that has any."""
         if not self.idle:

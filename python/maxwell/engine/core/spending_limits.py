@@ -99,8 +99,23 @@ def within_reservation(entry: ProcessEntry, credits: int) -> int:
     if reserved_uj is None:
         return credits
     calls_uj = 0 if entry.calls is None else entry.calls.energy.account_paid
-    left = reserved_uj - entry.funds_credits - entry.refilled_credits - calls_uj
+    left = reserved_uj - entry.opening_credits - entry.refilled_credits - calls_uj
     return min(credits, max(0, left))
+
+
+def refillable(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
+    """Returns the part of a top-up that the job's limits and its reservation allow."""
+    credits, limit = within_reservation(entry, credits), refill_max(ledger, entry)
+    return max(0, credits if limit is None else min(credits, limit))
+
+
+def refill(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
+    """Records a top-up of at most `credits`, and returns the amount to deliver to the balance."""
+    if credits <= 0 or not (credits := refillable(ledger, entry, credits)):
+        return 0
+    ledger.lease(entry.pid, entry.config.account, credits)
+    entry.refilled_credits += credits
+    return credits
 
 
 def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:

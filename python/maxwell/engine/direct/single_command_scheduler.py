@@ -58,7 +58,8 @@ class DirectScheduler:
     def place(self, entry: ProcessEntry) -> None:
         """Moves the command's initial funds from its account to its spendable balance."""
         self.entry = entry
-        self._ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
+        entry.opening_credits = entry.funds_credits
+        self._ledger.lease(entry.pid, entry.config.account, entry.opening_credits)
         self.slot.fund(self._ledger.lease_balance(entry.pid))
         entry.placed, entry.cell = True, 0
         entry.energy_basis = self._tariff.constant_basis

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.errors import InternalError
-from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS, TAX_PER_KIB
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 RUNNING: Final = 3
 PRICE_PPM: Final = 1_000_000
 """A standalone command has no competing bidders, so it pays the base price."""
-TAX_PER_KIB: Final = 4
-"""The erasure tax in credits, equal to `BOND_PER_KIB` in crates/kernel/src/purse.rs."""
 _MIB: Final = 1 << 20
 
 

@@ -39,7 +39,9 @@ class IncomeSubsystem(Subsystem):
         self._engine = engine
         self._processes = processes
         self._energy = energy
-        self._top_ups = TopUps(engine.economy.ledger, accepts_jobs=accepts_jobs)
+        self._top_ups = TopUps(
+            engine.economy, accepts_jobs=accepts_jobs, job_count=processes.account_size
+        )
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Issues new credits, pays income to accounts and refills process balances."""

@@ -18,6 +18,7 @@ from maxwell.engine.core.spending_limits import (
     COSTLY_SHUTDOWN_DIVISOR,
     out_of_funds,
     refill_max,
+    refillable,
     within_reservation,
 )
 from maxwell.engine.core.subsystem_interface import Subsystem
@@ -184,8 +185,7 @@ class GpuBilling(Subsystem):
         if not entry.is_refilled or self._withdraw is not None:
             return 0
         free = self._ledger.balance(entry.config.account) - entry.account_reserved_credits
-        credits, room = within_reservation(entry, max(0, free)), refill_max(self._ledger, entry)
-        return credits if room is None else min(credits, room)
+        return refillable(self._ledger, entry, free)
 
     def _in_balance(self, entry: ProcessEntry) -> int:
         return self._ledger.lease_balance(entry.pid) - entry.parked_credits

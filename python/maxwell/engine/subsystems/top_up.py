@@ -2,39 +2,55 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.spending_limits import refill_max, within_reservation
+from maxwell.engine.core.credit_waits import refill_wait
+from maxwell.engine.core.spending_limits import refill, refillable
+from maxwell.engine.core.working_balance import RENT_S_MIN
+from maxwell.rent import rent_per_second
+from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
+    from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.market.ledger import Ledger
+    from maxwell.engine.core.subsystem_interface import EngineContext
 
 RUNWAY_EPOCHS: Final = 20
-"""Number of 100 ms periods of spending that a top-up may cover.
+"""Number of settlements of spending that a top-up may cover.
 
 Without this, small initial funds would throttle a process.
 """
+SLACK_DIVISOR: Final = 16
+"""A job that only pays rent is refilled once it lacks a sixteenth, not at every settlement."""
 
 
 class TopUps:
-    """Refills the balances of processes with `top_up` or a default budget, once per epoch.
+    """Refills the balances of processes with `top_up` or a default budget, at each settlement.
 
-    A process is normally refilled to its initial funds. If no other process can draw on an account,
-    now or later, the account's `top_up` processes share all of its credits instead.
+    A process is normally refilled to its initial funds, or within its `WorkingBalance`. If no other
+    process can draw on an account, now or later, the account's `top_up` processes share all of its
+    credits instead.
 
     Args:
-        ledger: the node's ledger.
+        economy: the node's economy.
         accepts_jobs: whether more processes can be submitted later.
+        job_count: returns the number of jobs that a process's account has, including idle ones.
     """
 
-    def __init__(self, ledger: Ledger, *, accepts_jobs: bool) -> None:
-        self._ledger = ledger
+    def __init__(
+        self, economy: Economy, *, accepts_jobs: bool, job_count: Callable[[ProcessEntry], int]
+    ) -> None:
+        self._economy = economy
+        self._ledger = economy.ledger
         self._accepts_jobs = accepts_jobs
+        self._job_count = job_count
         self._spent_uj: dict[int, int] = {}
-        """Each refilled process's charges at the previous epoch, by pid."""
+        """Each refilled process's charges at the previous settlement, by pid."""
+        self._refilled_ns = 0
+        self._refills: dict[int, int] = {}
 
     def refill(
         self, entries: Collection[ProcessEntry], income: Mapping[str, int], now_ns: int
@@ -54,45 +70,134 @@ class TopUps:
         pending = dict.fromkeys(recipients, 0)
         for entry in entries if recipients else ():
             account = entry.config.account
-            if self._accepts_jobs or _needs_account(entry):
+            if _needs_account(entry):
                 shared.add(account)
+            if entry.placed or account not in recipients or entry.awaits_resume:
+                continue
             # A fleet run reserves funds for processes that start later; a daemon does not.
-            is_due = not self._accepts_jobs or (
+            if not self._accepts_jobs or (
                 entry.config.start_after_ns <= now_ns and not entry.awaits_resources
-            )
-            if account in recipients and not entry.placed and is_due and not entry.awaits_resume:
-                pending[account] += entry.funds_credits
-        refills: dict[int, int] = {}
+            ):
+                pending[account] += entry.start_credits
+        self._refills = {}
         for account, group in recipients.items():
-            balance = self._ledger.balance(account)
-            # While the account saves up for pending processes, purses get half of its income.
-            available = max(balance - pending[account], min(balance, income.get(account, 0) // 2))
             for entry in group:
                 entry.account_reserved_credits = pending[account]
-                credits = self._refill_amount(
-                    entry, available // len(group), is_shared=account in shared
-                )
-                if credits > 0:
-                    self._ledger.lease(entry.pid, account, credits)
-                    entry.refilled_credits += credits
-                    refills[entry.pid] = credits
+            received = income.get(account, 0)
+            if self._accepts_jobs:
+                self._refill_in_daemon(account, group, received, now_ns - self._refilled_ns)
+                continue
+            share = self._available(account, pending[account], received) // len(group)
+            for entry in group:
+                wanted = self._lack(entry, self._needed(entry)) if account in shared else share
+                self._pay(entry, min(share, wanted))
+        self._refilled_ns = now_ns
         self._spent_uj = {
             entry.pid: entry.local_uj for group in recipients.values() for entry in group
         }
-        return refills
+        return self._refills
 
-    def _refill_amount(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
-        """Returns the credits to add to a process's balance, at most `share`."""
-        if is_shared:
-            target = entry.config.funds_uj
-            if entry.config.top_up:
-                spent_uj = entry.local_uj - self._spent_uj.get(entry.pid, entry.local_uj)
-                target = max(target, RUNWAY_EPOCHS * spent_uj)
-            bond = 0 if entry.slot is None else entry.slot.bond
-            share = min(share, target + bond - self._ledger.lease_balance(entry.pid))
-        share = within_reservation(entry, share)
-        limit = refill_max(self._ledger, entry)
-        return share if limit is None else min(share, limit)
+    def _refill_in_daemon(
+        self, account: str, group: list[ProcessEntry], received: int, elapsed_ns: int
+    ) -> None:
+        """Pays for rent, then for needs, and then fills balances from what the account can spare.
+
+        A job without CPU time only waits, but one that cannot pay its rent is killed.
+        """
+        low = [entry for entry in group if entry.slot is not None and entry.is_low(entry.slot)]
+        elapsed_ns = min(elapsed_ns, RENT_S_MIN * NS_PER_S)
+        rents = ((-(-rent_per_second(e.memory_bytes) * elapsed_ns // NS_PER_S), e) for e in low)
+        self._divide(self._ledger.balance(account), rents)
+        # A second of income stays in the account for `cover_memory`.
+        kept = group[0].account_reserved_credits + self._economy.income_mw(account) * 1_000
+        for entry in group:
+            entry.needed_credits = self._needed(entry)
+        needs = ((self._lack(entry, entry.needed_credits), entry) for entry in group)
+        short = self._divide(self._available(account, kept, received), needs)
+        starved = short.intersection(low) if self._economy.has_income(account) else ()
+        for entry in group:
+            is_waiting = entry in starved and entry.config.on_broke != "pause"
+            entry.credit_wait = refill_wait(self._economy, entry.config) if is_waiting else ""
+        if (spare := self._ledger.balance(account) - kept) > 0:
+            fills = (
+                (self._lack(entry, sizes.affordable(spare, self._job_count(entry))), entry)
+                for entry in group
+                if (sizes := entry.working_balance) is not None
+            )
+            self._divide(spare, fills)
+
+    def _available(self, account: str, kept: int, received: int) -> int:
+        """Returns the credits for top-ups. While it saves, an account spends half of its income."""
+        balance = self._ledger.balance(account)
+        return max(balance - kept, min(balance, received // 2))
+
+    def _needed(self, entry: ProcessEntry) -> int:
+        spent_uj = entry.local_uj - self._spent_uj.get(entry.pid, entry.local_uj)
+        expected, sizes = RUNWAY_EPOCHS * spent_uj, entry.working_balance
+        needed = entry.config.funds_uj
+        if sizes is not None:
+            needed = sizes.needed(entry.memory_bytes, expected)
+        return max(needed, expected) if entry.config.top_up else needed
+
+    def _lack(self, entry: ProcessEntry, target: int) -> int:
+        """Returns the credits that would bring a process's balance up to `target`."""
+        bond = 0 if entry.slot is None else entry.slot.bond
+        lack = target + bond - self._ledger.lease_balance(entry.pid)
+        can_wait = entry.working_balance is not None and entry.is_steady
+        return 0 if can_wait and lack < target // SLACK_DIVISOR else lack
+
+    def _divide(self, credits: int, wants: Iterable[tuple[int, ProcessEntry]]) -> set[ProcessEntry]:
+        """Pays equal shares of `credits`, up to what each process wants and may receive.
+
+        Returns the processes that got less. The remainder of a division stays in the account.
+        """
+        allowed = ((refillable(self._ledger, e, wanted), e) for wanted, e in wants if wanted > 0)
+        claims = sorted(allowed, key=itemgetter(0))
+        short: set[ProcessEntry] = set()
+        for index, (wanted, entry) in enumerate(claims):
+            share = min(wanted, credits // (len(claims) - index))
+            credits -= share
+            self._pay(entry, share)
+            if share < wanted:
+                short.add(entry)
+        return short
+
+    def _pay(self, entry: ProcessEntry, credits: int) -> None:
+        if credits := refill(self._ledger, entry, credits):
+            self._refills[entry.pid] = self._refills.get(entry.pid, 0) + credits
+
+
+def cover_memory(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) -> None:
+    """Refills a job whose memory has grown. Call this before its cell learns the new size."""
+    if entry.working_balance is None or memory_bytes <= entry.memory_bytes or not entry.is_alive:
+        return
+    ledger, rent = engine.economy.ledger, rent_per_second(memory_bytes)
+    engine.settle(entry)
+    lack = RENT_S_MIN * rent - ledger.lease_balance(entry.pid)
+    # Only the increase goes ahead of the account's other jobs.
+    increase = RENT_S_MIN * (rent - rent_per_second(entry.memory_bytes))
+    _refill_now(engine, entry, min(lack, increase))
+
+
+def cover_exit(engine: EngineContext, entry: ProcessEntry, cpu_ns: int, power_mw: int) -> None:
+    """Refills a command that has exited after `cpu_ns`. Call this before its cell's last charge.
+
+    A cell notices late that one of many sleeping commands has woken, and cannot collect a debt
+    once the command has exited.
+    """
+    if (sizes := entry.working_balance) is None:
+        return
+    ledger, slot = engine.economy.ledger, engine.settle(entry)
+    unbilled_uj = max(0, cpu_ns - slot.cpu_ns) * power_mw // PPM
+    owed = unbilled_uj * max(PPM, slot.price_ppm) // PPM
+    lack = sizes.needed(slot.memory_bytes) // 2 + owed - ledger.lease_balance(entry.pid)
+    _refill_now(engine, entry, lack)
+
+
+def _refill_now(engine: EngineContext, entry: ProcessEntry, credits: int) -> None:
+    ledger = engine.economy.ledger
+    if credits := refill(ledger, entry, min(credits, ledger.balance(entry.config.account))):
+        engine.fund(entry, credits)
 
 
 def _needs_account(entry: ProcessEntry) -> bool:

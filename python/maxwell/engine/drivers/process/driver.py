@@ -40,6 +40,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 )
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.state_machine import start_failure
+from maxwell.engine.subsystems.top_up import cover_exit, cover_memory
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import NO_CEILING_NS
 from maxwell.executor.process_tree import parent_pid
@@ -357,6 +358,7 @@ class ProcessDriver(CommandDriver):
                 }
                 if message != tree.weighed:
                     tree.weighed = message
+                    cover_memory(self._engine, entry, memory_bytes)
                     self._engine.send(entry, message)
             case ("limit", "memory", int(memory_bytes)) if entry.is_scheduled:
                 # The last periodic sample can be far below the peak.
@@ -416,6 +418,7 @@ class ProcessDriver(CommandDriver):
                 tree.is_over = False
                 self._settling.add(entry.pid)
                 return
+        cover_exit(self._engine, entry, tree.supervisor.cpu_ns, self._tariff.power_mw)
         self._engine.send(
             entry,
             {

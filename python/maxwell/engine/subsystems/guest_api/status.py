@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.spending_limits import refill_max, within_reservation
+from maxwell.engine.core.spending_limits import refillable
 from maxwell.records.model_bill import total
 from maxwell.util.fixed_point import ONE
 
@@ -50,8 +50,7 @@ def _refills_credits(ledger: Ledger, entry: ProcessEntry) -> int:
     if not config.top_up and config.default_budget_uj is None:
         return 0
     available = max(0, ledger.balance(config.account) - entry.account_reserved_credits)
-    limit = refill_max(ledger, entry)
-    return within_reservation(entry, available if limit is None else min(available, limit))
+    return refillable(ledger, entry, available)
 
 
 def _remaining_microusd(ledger: Ledger, entry: ProcessEntry, spent_microusd: int) -> int | None:
