@@ -90,6 +90,7 @@ def test_paused_job_with_top_ups_is_idle_until_it_is_resumed(node: Node) -> None
 
 def test_sweep_takes_turns(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle_jobs, "SWEEP_JOBS", 2)
+    monkeypatch.setattr(idle_jobs, "SWEEP_SETTLEMENTS", 1)
 
     def sweeps_all() -> bool:
         turns = []

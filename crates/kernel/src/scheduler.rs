@@ -123,6 +123,7 @@ pub struct Cell {
     epoch_price: PriceMean,
     epoch: u64,
     next_epoch_ns: u64,
+    reported: epoch::Reported,
     next_control_ns: u64,
     /// End of the last slice or idle wait. Time from here to the next one counts as overhead.
     boundary_ns: u64,
@@ -290,6 +291,7 @@ impl Cell {
             epoch_price: PriceMean::default(),
             epoch: 0,
             next_epoch_ns: start_ns.saturating_add(config.epoch_ns),
+            reported: epoch::Reported::default(),
             next_control_ns: 0,
             boundary_ns: start_ns,
             stopping: None,

@@ -28,9 +28,11 @@ pub struct Timer {
 pub struct TimerWheel {
     now_tick: u64,
     levels: Vec<Vec<Vec<Timer>>>,
+    /// The earliest expiry in each slot of each level, or `u64::MAX` if the slot is empty.
+    earliest_ns: Vec<[u64; SLOTS]>,
     due: Vec<Timer>,
     len: usize,
-    /// A lower bound of the next expiry, so that an idle cell knows how long it may wait.
+    /// The next expiry. It is exact, so that an idle cell does not wake up only to cascade timers.
     next_ns: u64,
 }
 
@@ -39,7 +41,9 @@ impl TimerWheel {
     #[must_use]
     pub fn new(now_ns: u64) -> Self {
         let levels = (0..LEVELS).map(|_| (0..SLOTS).map(|_| Vec::new()).collect()).collect();
-        Self { now_tick: now_ns >> TICK_SHIFT, levels, due: Vec::new(), len: 0, next_ns: u64::MAX }
+        let earliest_ns = vec![[u64::MAX; SLOTS]; LEVELS as usize];
+        let now_tick = now_ns >> TICK_SHIFT;
+        Self { now_tick, levels, earliest_ns, due: Vec::new(), len: 0, next_ns: u64::MAX }
     }
 
     /// Arms `timer`; one in the past is due at the next call of [`TimerWheel::expire`].
@@ -59,9 +63,11 @@ impl TimerWheel {
         let level = ((63 - distance.leading_zeros()) / SLOT_BITS).min(LEVELS - 1);
         let slot = slot_of(tick >> (SLOT_BITS * level));
         self.levels[level as usize][slot].push(timer);
+        let earliest_ns = &mut self.earliest_ns[level as usize][slot];
+        *earliest_ns = timer.at_ns.min(*earliest_ns);
     }
 
-    /// Returns a lower bound on the next expiry time, in ns.
+    /// Returns the next expiry time, in ns.
     #[must_use]
     pub fn next_ns(&self) -> u64 {
         self.next_ns
@@ -85,8 +91,11 @@ impl TimerWheel {
             slot.retain(&keep);
             slot.shrink_to(2 * slot.len());
         }
+        for (ns, slot) in self.earliest_ns.iter_mut().flatten().zip(self.levels.iter().flatten()) {
+            *ns = earliest(slot);
+        }
         self.len = self.levels.iter().flatten().chain([&self.due]).map(Vec::len).sum();
-        self.next_ns = self.lower_bound();
+        self.next_ns = self.next_expiry_ns();
     }
 
     /// Moves every timer due at `now_ns` into `expired`, earliest first, ties by owner.
@@ -105,7 +114,7 @@ impl TimerWheel {
         self.due = kept;
         self.len -= expired.len();
         expired.sort_unstable();
-        self.next_ns = self.lower_bound();
+        self.next_ns = self.next_expiry_ns();
     }
 
     /// Advances to the next occupied tick, or to `target` if earlier, and cascades its timers.
@@ -118,6 +127,7 @@ impl TimerWheel {
                 continue;
             }
             let slot = slot_of(next >> shift);
+            self.earliest_ns[level as usize][slot] = u64::MAX;
             for timer in std::mem::take(&mut self.levels[level as usize][slot]) {
                 self.place(timer);
             }
@@ -140,11 +150,13 @@ impl TimerWheel {
         best
     }
 
-    fn lower_bound(&self) -> u64 {
-        let due = self.due.iter().map(|timer| timer.at_ns).min().unwrap_or(u64::MAX);
-        let boundary = self.next_boundary();
-        due.min(if boundary > u64::MAX >> TICK_SHIFT { u64::MAX } else { boundary << TICK_SHIFT })
+    fn next_expiry_ns(&self) -> u64 {
+        self.earliest_ns.iter().flatten().fold(earliest(&self.due), |ns, &other| ns.min(other))
     }
+}
+
+fn earliest(timers: &[Timer]) -> u64 {
+    timers.iter().map(|timer| timer.at_ns).min().unwrap_or(u64::MAX)
 }
 
 /// The slot of a tick on its level: its lowest six bits.
@@ -186,7 +198,7 @@ mod tests {
                 list.retain(is_kept);
                 prop_assert_eq!(wheel.len(), list.len());
                 let next = list.iter().map(|timer| timer.at_ns).min().unwrap_or(u64::MAX);
-                prop_assert!(wheel.next_ns() <= next);
+                prop_assert_eq!(wheel.next_ns(), next);
             }
         }
     }

@@ -5,10 +5,23 @@ use crate::control_messages::{EpochReport, ExitStatus, REPORT_EVENT_BYTES, encod
 use crate::control_socket::BACKLOG_BYTES_MAX;
 use crate::error::Result;
 
-/// Report interval of a daemon's cell while it has no processes, in ns.
+/// Report interval of a daemon's cell while it has no processes, or only sleeping trees, in ns.
 const IDLE_REPORT_NS: u64 = 1_000_000_000;
 
+/// The time of the last epoch report, and the CPU time of processes that it included, in ns.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reported {
+    at_ns: u64,
+    slice_ns: u64,
+}
+
 impl Cell {
+    /// Returns the first end of an epoch that is not before `ns`.
+    pub(super) fn epoch_end_ns(&self, ns: u64) -> u64 {
+        let epochs = ns.saturating_sub(self.next_epoch_ns).div_ceil(self.config.epoch_ns);
+        self.next_epoch_ns.saturating_add(epochs.saturating_mul(self.config.epoch_ns))
+    }
+
     /// Sends the epoch report. In deterministic mode, also waits for the parent's barrier.
     pub(super) fn end_epoch(&mut self, now: u64) -> Result<()> {
         self.epoch += 1;
@@ -26,7 +39,15 @@ impl Cell {
         }
         self.collect_from_guests();
         self.poll_stdio()?;
-        self.send_report(false);
+        // A report wakes the parent, which costs more than a quiet epoch itself.
+        let is_quiet = self.config.dozes
+            && self.config.is_command_cell()
+            && self.events.is_empty()
+            && self.totals.slice_ns == self.reported.slice_ns;
+        if !is_quiet || now >= self.reported.at_ns + IDLE_REPORT_NS {
+            self.reported = Reported { at_ns: now, slice_ns: self.totals.slice_ns };
+            self.send_report(false);
+        }
         if self.clock.is_virtual() {
             self.await_barrier()?;
         } else {

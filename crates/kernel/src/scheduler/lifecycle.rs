@@ -195,8 +195,7 @@ impl Cell {
     fn next_rent_check_ns(&self, paid_ns: u64) -> u64 {
         let due_ns = paid_ns.saturating_add(RENT_INTERVAL_NS);
         if self.config.timed {
-            let epochs = due_ns.saturating_sub(self.next_epoch_ns).div_ceil(self.config.epoch_ns);
-            return self.next_epoch_ns.saturating_add(epochs.saturating_mul(self.config.epoch_ns));
+            return self.epoch_end_ns(due_ns);
         }
         due_ns.checked_next_multiple_of(RENT_CHECK_GRANULARITY_NS).unwrap_or(u64::MAX)
     }

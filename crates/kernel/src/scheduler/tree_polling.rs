@@ -24,6 +24,9 @@ const RUNNING_COST_RATIO: u64 = 16;
 const RECENT_COST_RATIO: u64 = 32;
 /// The limit for the other idle trees.
 const DORMANT_COST_RATIO: u64 = 100;
+/// The tighter limit that applies to them while a round of polls takes less than `DORMANT_ROUND_NS`.
+const RELAXED_COST_RATIO: u64 = 400;
+const DORMANT_ROUND_NS: u64 = 240_000_000;
 /// An idle tree is dormant after this long, in ns.
 const DORMANT_NS: u64 = 1_000_000_000;
 /// Linux reports the CPU time of a running thread up to one clock tick late, in ns.
@@ -38,6 +41,20 @@ const STOP_NS: u64 = 200_000;
 pub(super) struct PollPacing {
     recent_ns: u64,
     dormant_ns: u64,
+}
+
+impl PollPacing {
+    /// Delays further polls of idle trees in proportion to one that took `cost_ns`.
+    fn record(&mut self, now: u64, cost_ns: u64, is_dormant: bool) {
+        let (paced_ns, ratio) = if !is_dormant {
+            (&mut self.recent_ns, RECENT_COST_RATIO)
+        } else if self.dormant_ns < now + DORMANT_ROUND_NS {
+            (&mut self.dormant_ns, RELAXED_COST_RATIO)
+        } else {
+            (&mut self.dormant_ns, DORMANT_COST_RATIO)
+        };
+        *paced_ns = (*paced_ns).max(now) + cost_ns * ratio;
+    }
 }
 
 /// Returns when to poll something that slept or woke at `changed_ns`.
@@ -117,12 +134,7 @@ impl Cell {
             && ((may_be_awake && tree.find_threads()) || used_ns > elapsed_ns / IDLE_USAGE_DIVISOR);
         tree.claim.unseen_ns = 0;
         let is_dormant = now.saturating_sub(tree.claim.changed_ns) >= DORMANT_NS;
-        let (paced_ns, ratio) = if is_dormant {
-            (&mut self.poll_pacing.dormant_ns, DORMANT_COST_RATIO)
-        } else {
-            (&mut self.poll_pacing.recent_ns, RECENT_COST_RATIO)
-        };
-        *paced_ns = (*paced_ns).max(now) + (thread_cpu_ns() - start_ns) * ratio;
+        self.poll_pacing.record(now, thread_cpu_ns() - start_ns, is_dormant);
         let has_turn = self.has_unfinished_turn(index);
         if let Some(tree) = self.processes[index].tree.as_mut().filter(|_| !was_stopped) {
             tree.claim.price_ppm = if has_turn { tree.claim.won_price_ppm } else { 0 };
@@ -165,12 +177,17 @@ impl Cell {
         // A tree that wakes runs until the next poll, which must not use up its pause reserve.
         let can_pause = self.processes[index].shared.billing().pause_reserve > 0;
         let paid_ns = if can_pause { self.paid_ns(index) } else { u64::MAX };
+        // With many dormant trees, their polls share the wake-up at the end of an epoch.
+        let mut dormant_ns = self.poll_pacing.dormant_ns.next_multiple_of(IDLE_POLL_NS_MAX);
+        if self.poll_pacing.dormant_ns > now + self.config.epoch_ns {
+            dormant_ns = self.epoch_end_ns(self.poll_pacing.dormant_ns);
+        }
         let Some(tree) = self.processes[index].tree.as_mut() else { return };
         let (changed_ns, table) = (tree.claim.changed_ns, &self.market.table);
         let due_ns = next_poll_ns(now, changed_ns, paid_ns.clamp(POLL_NS_MIN, IDLE_POLL_NS_MAX));
         let is_dormant = now.saturating_sub(changed_ns) >= DORMANT_NS;
-        let paced_ns = if is_dormant && paid_ns > self.poll_pacing.dormant_ns.saturating_sub(now) {
-            self.poll_pacing.dormant_ns.next_multiple_of(IDLE_POLL_NS_MAX)
+        let paced_ns = if is_dormant && paid_ns > dormant_ns.saturating_sub(now) {
+            dormant_ns
         } else {
             self.poll_pacing.recent_ns.next_multiple_of(POLL_NS_MIN)
         };
@@ -186,6 +203,18 @@ impl Cell {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dormant_trees_get_more_of_the_cell_only_once_a_round_is_long() {
+        let round_ms = |trees| {
+            let mut pacing = PollPacing::default();
+            for _ in 0..trees {
+                pacing.record(0, 2_000, true);
+            }
+            pacing.dormant_ns / 1_000_000
+        };
+        assert_eq!([10, 300, 5_300].map(round_ms), [8, 240, 1_240]);
+    }
 
     #[test]
     fn polls_slow_down_with_age_and_coincide() {

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
 
 SWEEP_JOBS: Final = 64
-"""The number of idle jobs, longest idle first, that each settlement includes anyway."""
+"""The most idle jobs, longest idle first, that each settlement includes anyway."""
+SWEEP_SETTLEMENTS: Final = 60
+"""The number of settlements in which that sweep should reach every idle job: about a minute."""
 RENT_DIVISOR: Final = 8
 """An idle job is settled once rent has taken an eighth of its balance.
 
@@ -52,7 +54,8 @@ class IdleJobs:
     def wake_due(self) -> None:
         """Wakes the idle jobs that the next settlement must include."""
         self.wake_changed()
-        for entry in list(islice(self._processes.idle.values(), SWEEP_JOBS)):
+        count = min(SWEEP_JOBS, -(-len(self._processes.idle) // SWEEP_SETTLEMENTS))
+        for entry in list(islice(self._processes.idle.values(), count)):
             self._processes.wake(entry)
 
     def rest(self, settled: Mapping[int, Slot]) -> None:
