@@ -1,10 +1,10 @@
-"""Measures what idle agents cost a node, and whether they slow down requests for one job.
+"""Measures how fast a default node starts agents, and what they cost it while they are idle.
 
-Each agent is a small static program that makes one model call through the gateway to a loopback
-mock provider, and then sleeps. Maxwell's processes are the daemon and its descendants, except for
-the agents. Their memory is the proportional set size (`Pss` in `smaps_rollup`). Requests alternate
-between this node and an empty one, and are timed in the Python client, because the command line's
-startup would hide any difference.
+Each agent is a small static program with a dollar limit. It makes one model call through the
+gateway to a loopback mock provider, and then sleeps. Maxwell's processes are the daemon and its
+descendants, except for the agents. Their memory is the proportional set size (`Pss` in
+`smaps_rollup`). Requests alternate between this node and an empty one, and are timed in the Python
+client, because the command line's startup would hide any difference.
 
 `python benches/agents.py [--smoke] [--count N]`
 """
@@ -18,6 +18,7 @@ import subprocess
 import tempfile
 import time
 from collections import defaultdict
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Final
@@ -31,23 +32,23 @@ if TYPE_CHECKING:
     from maxwell.client.sync import SyncNode
 
 COUNT: Final = 5_000
+START_COUNT: Final = 500
+FEW_COUNT: Final = 250
 SOURCE: Final = Path(__file__).parent / "harness" / "idle_agent.c"
-POWER: Final = "10 kW"
-"""High enough that the opening balance funds every agent at once."""
 STARTING_MAX: Final = 50
 """The number of agents that may be submitted but not yet asleep."""
 STALL_S: Final = 60.0
 QUIET_S: Final = 15.0
 """The wait before measuring, in which the polling of the newest agents backs off."""
-IDLE_S: Final = 30.0
+IDLE_S: Final = 60.0
 REQUESTS: Final = 100
 ENVIRONMENT: Final = {"PATH": "/usr/bin:/bin"}
 
 
 def start_agents(node: SyncNode, program: Path, provider_url: str, count: int) -> None:
-    """Starts agents, and waits until each has received its reply."""
+    """Starts `count` more agents, and waits until each has received its reply."""
     called = program.with_name("called")
-    called.touch()
+    called.write_bytes(b"")
     env = ENVIRONMENT | {"OPENAI_BASE_URL": provider_url, "OPENAI_API_KEY": "fake"}
 
     def await_calls(calls: int) -> None:
@@ -60,8 +61,17 @@ def start_agents(node: SyncNode, program: Path, provider_url: str, count: int) -
 
     for number in range(count):
         await_calls(number - STARTING_MAX)
-        node.submit([str(program)], name=f"agent-{number}", cwd=program.parent, env=env)
+        node.submit([str(program)], cwd=program.parent, env=env, spend_max="1 USD")
     await_calls(count)
+
+
+def measure_start(program: Path, provider_url: str, count: int) -> None:
+    """Times the start of agents on a new node."""
+    with maxwell.local_node() as node:
+        begin = time.monotonic()
+        start_agents(node, program, provider_url, count)
+        what = f"starting {count:,} agents on a new node, until each has its first reply"
+        emit("agents_start", time.monotonic() - begin, "s", what=what, target=30)
 
 
 def maxwell_pids(root: int, program: Path) -> list[int]:
@@ -79,18 +89,38 @@ def pss_mib(pids: list[int]) -> float:
     return sum(int(text.partition("\nPss:")[2].split()[0]) for text in texts) / 1_024
 
 
-def measure_idle(node: SyncNode, program: Path, count: int, seconds: float) -> None:
-    """Measures the memory and CPU time of all of Maxwell's processes."""
+def process_groups(node: SyncNode, program: Path) -> dict[str, list[int]]:
+    """Returns Maxwell's processes by role."""
     named = daemon_pids(node)
-    pids = maxwell_pids(named["engine"], program)
     groups: defaultdict[str, list[int]] = defaultdict(list)
     roles = {pid: name.split()[0] for name, pid in named.items()}
-    for pid in pids:
+    for pid in maxwell_pids(named["engine"], program):
         groups[roles.get(pid, "other")].append(pid)
+    return groups
+
+
+def measure_cpu(
+    key: str, groups: dict[str, list[int]], count: int, *, target: int, smoke: bool
+) -> None:
+    """Measures the CPU time of Maxwell's processes, once the agents are idle."""
+    time.sleep(0 if smoke else QUIET_S)
     before, begin = {name: cpu_s(group) for name, group in groups.items()}, time.monotonic()
-    time.sleep(seconds)
+    time.sleep(0.1 if smoke else IDLE_S)
     took_s = time.monotonic() - begin
     shares = {name: 100 * (cpu_s(groups[name]) - s) / took_s for name, s in before.items()}
+    emit(
+        key,
+        sum(shares.values()),
+        "%",
+        what=f"Maxwell's share of one core, with {count:,} idle agents",
+        target=target,
+        more={"percent": {name: round(share, 2) for name, share in shares.items()}},
+    )
+
+
+def measure_memory(groups: dict[str, list[int]], count: int) -> None:
+    """Measures the memory of Maxwell's processes."""
+    processes = sum(map(len, groups.values()))
     sizes = {name: pss_mib(group) for name, group in groups.items()}
     emit(
         "agents_memory",
@@ -98,22 +128,14 @@ def measure_idle(node: SyncNode, program: Path, count: int, seconds: float) -> N
         "MiB",
         what=f"Maxwell's memory per agent, with {count:,} idle agents",
         target=0.5,
-        more={"mib": {name: round(mib, 1) for name, mib in sizes.items()}, "processes": len(pids)},
-    )
-    emit(
-        "agents_cpu",
-        sum(shares.values()),
-        "%",
-        what=f"Maxwell's share of one core, with {count:,} idle agents",
-        target=5,
-        more={"percent": {name: round(share, 2) for name, share in shares.items()}},
+        more={"mib": {name: round(mib, 1) for name, mib in sizes.items()}, "processes": processes},
     )
 
 
 def time_requests(node: SyncNode) -> tuple[float, float]:
     """Returns the milliseconds that the requests of `maxwell submit` and `ps NAME` take."""
     begin = time.perf_counter()
-    job = node.submit(["sleep", "60"], env=ENVIRONMENT)
+    job = node.submit(["sleep", "60"], env=ENVIRONMENT, energy_max="20 J")
     job.info()  # `maxwell submit` asks for the job's warnings.
     submit_ms = (time.perf_counter() - begin) * 1_000
     time.sleep(0.05)
@@ -127,7 +149,7 @@ def time_requests(node: SyncNode) -> tuple[float, float]:
 
 def measure_requests(node: SyncNode, count: int, requests: int) -> None:
     """Compares requests for one job with the same requests to an empty node."""
-    with maxwell.local_node(power=POWER) as empty:
+    with maxwell.local_node() as empty:
         rounds = [(time_requests(node), time_requests(empty)) for _ in range(requests)]
     for index, (key, what) in enumerate((("submit", "submitting"), ("ps", "`ps` for"))):
         emit(
@@ -153,14 +175,18 @@ def main() -> None:
     receiver, sender = spawn.Pipe(duplex=False)
     spawn.Process(target=run_provider, args=(sender,), daemon=True).start()
     provider_url = f"http://127.0.0.1:{receiver.recv()}/v1"
-    with tempfile.TemporaryDirectory() as directory, maxwell.local_node(power=POWER) as node:
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         program = Path(os.path.realpath(directory)) / "agent"
         subprocess.run(["cc", "-static", "-O2", "-o", program, SOURCE], check=True)
-        note(f"starting {count:,} agents")
-        start_agents(node, program, provider_url, count)
-        note("measuring the idle node")
-        time.sleep(0 if smoke else QUIET_S)
-        measure_idle(node, program, count, 0.3 if smoke else IDLE_S)
+        measure_start(program, provider_url, min(count, START_COUNT))
+        node, started = stack.enter_context(maxwell.local_node()), 0
+        few = min(count, FEW_COUNT)
+        for key, total, target in (("agents_cpu_few", few, 2), ("agents_cpu", count, 5)):
+            note(f"measuring {total:,} idle agents")
+            start_agents(node, program, provider_url, total - started)
+            measure_cpu(key, process_groups(node, program), total, target=target, smoke=smoke)
+            started = total
+        measure_memory(process_groups(node, program), count)
         note("timing requests")
         measure_requests(node, count, 2 if smoke else REQUESTS)
         statuses = node.processes()
