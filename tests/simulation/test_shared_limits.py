@@ -6,6 +6,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.gateway.handle import Gateway
+from maxwell.grants.token import Terms, narrow
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
@@ -71,6 +72,21 @@ async def test_calls_wait_rather_than_get_less_than_a_share(world, limit):
     assert [len(granted(job)) for job in batch.members.values()] == [1] * 12
     assert (await world.wait(batch)).batch.succeeded == 12
     assert min(amount.cost_microusd for amount in granted(batch)) >= SHARE.cost_microusd
+
+
+@simulated
+async def test_sub_grants_share_their_parent_and_keep_their_own_limits(world):
+    node, options = await payer(world, "grant", 2)
+    jobs = [
+        world.define(node, f"j{n}", Script((Sleep(1), OPEN_ENDED)), **options) for n in range(4)
+    ]
+    for job, microusd in zip(jobs, (200_000, 2_000_000, 2_000_000, 2_000_000), strict=True):
+        job.token = narrow(job.token, Terms(cost_microusd=microusd))
+        await world.send(job)
+    await asyncio.sleep(CALL_S - 1)
+    small, *others = (amount.cost_microusd for amount in granted(*jobs))
+    assert SHARE.cost_microusd <= small <= 200_000
+    assert others == pytest.approx([500_000] * 3, abs=10)
 
 
 @simulated

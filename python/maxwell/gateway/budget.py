@@ -168,10 +168,9 @@ class Balance:
             self._check()
 
     def _check(self) -> None:
-        is_balanced = (
-            self.granted is None or self.granted == self.spent + self.reserved + self._free
-        )
-        if not is_balanced or min(self.spent, self.reserved, self._free) < 0:
+        spent, reserved, free = self.spent, self.reserved, self._free
+        is_balanced = self.granted is None or self.granted == spent + reserved + free
+        if not is_balanced or spent < 0 or reserved < 0 or free < 0:
             raise InternalError(
                 f"inconsistent budget: limit {self.granted}, spent {self.spent}, reserved "
                 f"{self.reserved}, free {self._free}",
@@ -288,6 +287,8 @@ class Purse:
         A sub-budget passes any shortfall to its parent. A shortfall that open reservations might
         still cover is kept as debt. Only the rest becomes an overrun.
         """
+        if self._parent is None and unpaid == self._debt == NOTHING:
+            return NOTHING
         unpaid += self._debt
         if unpaid != NOTHING:
             unpaid = self.charge(unpaid)

@@ -14,6 +14,8 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
+from types import NoneType
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 import msgspec
@@ -338,18 +340,26 @@ def parse_event(line: bytes) -> Event | None:
 
 def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
     """Encodes an event as a JSON line. Integers in a sample's process rows become strings."""
-    data: dict[str, object] = {"event": event, "t_ns": str(t_ns)}
-    for key, value in fields.items():
-        if type(value) is int:  # the most common types, for which a call would double the cost
-            data[key] = str(value) if is_decimal_key(key) else value
-        elif value is None or type(value) is str or type(value) is bool:
-            data[key] = value
-        else:
-            rows = event == "sample" and key == "processes"
-            data[key] = to_json(value, decimal=rows or is_decimal_key(key))
+    data: dict[str, object] = {"event": event, "t_ns": str(t_ns), **fields}
+    integers, nested = _converted_keys(tuple(fields), tuple(map(type, fields.values())))
+    for key in integers:
+        data[key] = str(data[key])
+    for key in nested:
+        rows = event == "sample" and key == "processes"
+        data[key] = to_json(data[key], decimal=rows or is_decimal_key(key))
     line = msgspec.json.encode(data) + b"\n"
     assert len(line) <= LINE_BYTES_MAX, f"BUG: oversized event ({len(line)} bytes); please report"
     return line
+
+
+@lru_cache(maxsize=256)
+def _converted_keys(keys: tuple[str, ...], types: tuple[type, ...]) -> tuple[list[str], list[str]]:
+    """Returns the fields that are decimal integers, and those that are not plain JSON values."""
+    pairs = list(zip(keys, types, strict=True))
+    return (
+        [key for key, kind in pairs if kind is int and is_decimal_key(key)],
+        [key for key, kind in pairs if kind not in {int, str, bool, NoneType}],
+    )
 
 
 def _create(path: Path) -> Sink:

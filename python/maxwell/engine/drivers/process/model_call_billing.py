@@ -22,7 +22,7 @@ from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import Bill, total
+from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total
 from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
@@ -320,7 +320,7 @@ class ModelCalls(PurseOwner):
         config = self._entry.config
         if not self._requires_price and self._context.ledger.has_daily_limit(config.account):
             self._monitor.check_priced(call)
-        if self.dollars.ceiling is not None:
+        if OLD_PRICES_LABEL in call.cost_source and self.dollars.ceiling is not None:
             self._monitor.check_price_age(call)
         self._monitor.check_spending(self.dollars.grant_ceiling)
         self.hold.update()
@@ -370,7 +370,8 @@ class ModelCalls(PurseOwner):
     def _write_event(self, step: CallStep) -> None:
         fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
         del fields["used"], fields["traceparent"]
-        fields["loop"] = msgspec.to_builtins(step.call.loop)
+        if step.call.loop is not None:
+            fields["loop"] = msgspec.to_builtins(step.call.loop)
         if step.overrun != NOTHING:
             fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)
         if self._is_granted:

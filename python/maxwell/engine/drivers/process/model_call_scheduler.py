@@ -12,8 +12,8 @@ from maxwell.gateway.shared_limits import SharedLimit
 if TYPE_CHECKING:
     from maxwell.gateway.handle import Gateway
 
-RETRY_NS: Final = 50_000_000
-"""Shortest interval between retries for causes that send no notice, such as a raised limit."""
+RETRY_NS: Final = 80_000_000
+"""Just under an epoch. Causes such as a raised limit send no notice, and are found by retrying."""
 
 
 class CallScheduler:
