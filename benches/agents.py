@@ -66,12 +66,23 @@ def start_agents(node: SyncNode, program: Path, provider_url: str, count: int) -
 
 
 def measure_start(program: Path, provider_url: str, count: int) -> None:
-    """Times the start of agents on a new node."""
-    with maxwell.local_node() as node:
-        begin = time.monotonic()
-        start_agents(node, program, provider_url, count)
-        what = f"starting {count:,} agents on a new node, until each has its first reply"
-        emit("agents_start", time.monotonic() - begin, "s", what=what, target=30)
+    """Times the start of agents on a new default node, and on one that never lacks credits."""
+
+    def start_s(power: str | None) -> float:
+        with maxwell.local_node(power=power) as node:
+            begin = time.monotonic()
+            start_agents(node, program, provider_url, count)
+            return time.monotonic() - begin
+
+    emit(
+        "agents_start",
+        start_s(None),
+        "s",
+        what=f"starting {count:,} agents on a new node, until each has its first reply",
+        peer="a node with `--power 10kW`",
+        peer_value=start_s("10 kW"),
+        times_peer=2,
+    )
 
 
 def maxwell_pids(root: int, program: Path) -> list[int]:
