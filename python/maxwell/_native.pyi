@@ -20,6 +20,7 @@ __all__ = [
     "HOST_CALL_FUEL",
     "PRICE_TABLE_VERSION",
     "Biscuit",
+    "EventTemplate",
     "KernelError",
     "Measurement",
     "ModuleInfo",
@@ -36,6 +37,7 @@ __all__ = [
     "end_at_random",
     "inspect",
     "measure",
+    "outline_history",
     "proof_commit_input",
     "proof_digest",
     "proof_prove_hidden_input",
@@ -626,3 +628,30 @@ def transformer_verify_reply(
 def transformer_verify_embedding(
     header: bytes, proof: bytes, *, tokens: list[int], output: list[int], context: bytes
 ) -> None: ...
+def outline_history(
+    data: bytes, key: str, words: str, complexity_max: int
+) -> tuple[bytes, list[tuple[int, bool]], int, int] | None:
+    """Locates the elements of the array under `key` in a JSON object, which it validates.
+
+    An element is notable if it may contain one of the space-separated `words`. Returns None if the
+    object is invalid or unusual, and otherwise:
+
+    - each element's start and end, as native 32-bit integers;
+    - for each notable element and each run of others, the index of its end and whether it is one;
+    - the size of the others as compact JSON, each with a comma;
+    - the object's complexity.
+    """
+
+@final
+class EventTemplate:
+    """The form of a stream event: literals, with one gap between each pair.
+
+    A gap is `t` for generated text, `p` for the content of another string, or `n` for a number.
+    """
+
+    def __new__(cls, received: list[bytes], forwarded: list[bytes], gaps: str) -> EventTemplate: ...
+    def match_run(self, data: bytes) -> tuple[int, int, bytes]:
+        """Returns the length of the matching events that start `data`, and that of their text.
+
+        The third value is those events with the `forwarded` literals.
+        """

@@ -1,9 +1,10 @@
-//! `maxwell._native`: Python bindings for the kernel and proofs crates. Only converts types and
-//! errors.
+//! `maxwell._native`: Python bindings for the kernel, gateway and proofs crates. Only converts
+//! types and errors.
 
 mod bpf_maps;
 mod errors;
 mod freivalds;
+mod gateway;
 mod grants;
 mod guest_benchmark;
 mod hidden_input;
@@ -29,6 +30,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("BPF_JOB_SLOTS", maxwell_kernel::bpf_maps::JOB_SLOTS)?;
     module.add_class::<guest_benchmark::Measurement>()?;
     module.add_class::<grants::Biscuit>()?;
+    module.add_class::<gateway::EventTemplate>()?;
+    module.add_function(wrap_pyfunction!(gateway::outline_history, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;
     module.add_function(wrap_pyfunction!(scheduler::run_cell, module)?)?;

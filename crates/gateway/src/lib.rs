@@ -1,0 +1,7 @@
+//! The model gateway's per-byte work. Python decides what the bytes mean.
+//!
+//! Both scanners accept only input that they understand, and leave the rest to a JSON decoder.
+
+pub mod event_template;
+pub mod history;
+mod json_string;
