@@ -76,7 +76,7 @@ def test_killed_gateway_charges_reservation_and_restarts(
             "stream": True,
         }
         provider.abandon_call(gateway, held)
-        gateway.process._process.kill()
+        os.kill(gateway.process.pid, signal.SIGKILL)
         provider.released.set()
         again = run.http().post("/openai/v1/chat/completions", json=BODY)  # A new connection.
         assert again.status_code == 200
@@ -114,7 +114,7 @@ def test_close_does_not_wait_for_gateway_startup() -> None:
     gateway.start({"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
     gateway.process.launch()
     assert not wait_readable(gateway.process, timeout_s=0)
-    process = gateway.process._process
+    process = gateway.process.workers.serving[0]._process
     assert gateway.close() == []
     # The gateway was killed before it finished starting.
     assert process.returncode == -signal.SIGKILL

@@ -7,102 +7,29 @@ import json
 import os
 import signal
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
-from http.client import HTTPConnection
 
-import aiohttp
-import httpx2
 import msgspec
 import pytest
 from aiohttp import web
 
 from maxwell.errors import ConfigError
-from maxwell.gateway import connections, gateway_process, handle, job_limits, large_requests
+from maxwell.gateway import connections, gateway_process, job_limits, large_requests
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.gateway_process import GatewayProcess
+from maxwell.gateway.http_client.connection import ProviderConnection
 from maxwell.gateway.job_server import JobServer
 from maxwell.records.energy_cost_pair import NOTHING
-from maxwell.util.fdio import wait_readable
-from support.program import HANG_S, await_true
 
 from .conftest import ThreadProcess
-from .provider import ANSWERS, EVENTS, Handler, serving
+from .engine import BODY, CHAT, HELD, costs, running
+from .provider import ANSWERS, EVENTS, serving
 from .test_clients import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
-
-CHAT = "/openai/v1/chat/completions"
-BODY = {"model": MINI, "messages": user_messages("?"), "max_tokens": 1_000}
-HELD = BODY | {"messages": user_messages("hold")}
-
-
-class Engine:
-    """Polls a gateway process in the test's thread, while clients run in another."""
-
-    def __init__(self, process, provider, stack):
-        self.process, self.provider, self.stack = process, provider, stack
-
-    def job(self, environ=None, **options):
-        purse = Purse(None, 500_000)
-        job = self.stack.enter_context(closing(handle.Gateway(self.process, purse, **options)))
-        job.purse = purse
-        job.start(self.provider.environ | (environ or {}))
-        return job
-
-    def until(self, condition):
-        def poll():
-            wait_readable(self.process, timeout_s=0.005)
-            self.process.poll()
-            return condition()
-
-        await_true("the condition holds", poll)
-
-    def run(self, function):
-        with ThreadPoolExecutor(1) as pool:
-            future = pool.submit(function)
-            self.until(future.done)
-        self.process.poll()
-        return future.result()
-
-    def post(self, key, path=CHAT, body=BODY, *, through=None):
-        transport = httpx2.HTTPTransport(uds=through and str(through.socket_path), verify=False)
-        url, headers = f"http://127.0.0.1:{self.process.port}{path}", {"x-api-key": key}
-        with httpx2.Client(transport=transport, headers=headers, timeout=HANG_S) as client:
-            return self.run(lambda: client.post(url, json=body))
-
-    def connect(self):
-        connection = HTTPConnection("127.0.0.1", self.process.port, timeout=HANG_S)
-        connection.connect()
-        return self.stack.enter_context(closing(connection))
-
-    def call(self, job, connection):
-        """Makes a call on a connection that stays open, and returns its status."""
-        connection.request("POST", CHAT, json.dumps(BODY), {"x-api-key": job.key})
-        response = self.run(connection.getresponse)
-        response.read()
-        return response.status
-
-    def hold(self, job):
-        """Starts a call that the provider does not answer until it is released."""
-        count, connection = len(self.provider.seen), self.connect()
-        connection.request("POST", CHAT, json.dumps(HELD), {"x-api-key": job.key})
-        self.until(lambda: len(self.provider.seen) > count)
-        return connection
-
-
-@contextmanager
-def running(process, provider):
-    with closing(process), ExitStack() as stack:
-        yield Engine(process, provider, stack)
 
 
 @pytest.fixture
 def engine(provider):
     with running(ThreadProcess(), provider) as started:
         yield started
-
-
-def costs(job):
-    return [(bill.calls, bill.cost_microusd) for bill in job.bill()]
 
 
 def test_key_selects_provider_credentials_tariff_and_budget(engine, provider, tmp_path):
@@ -145,10 +72,10 @@ def test_restored_key_does_not_take_over_another_job(engine):
 def test_closing_a_job_ends_only_its_calls_and_frees_its_state(engine, provider):
     ending, staying = engine.job(), engine.job()
     _, waiting = engine.hold(ending), engine.hold(staying)
-    assert engine.process.busy == {ending.number, staying.number}
+    assert (ending.in_flight, staying.in_flight) == (1, 1)
     (bill,) = ending.close()
     assert (bill.calls, bill.reserve_charged, ending.purse.reserved) == (1, 1, NOTHING)
-    assert engine.process.busy == {staying.number}
+    assert (ending.in_flight, staying.in_flight) == (0, 1)
     provider.released.set()
     assert engine.run(waiting.getresponse).status == 200
     assert costs(staying) == [(1, CHAT_MICROUSD)]
@@ -193,7 +120,7 @@ def test_large_request_is_served_unless_it_has_too_many_values(engine, monkeypat
     job = engine.job()
     large = BODY | {"messages": user_messages("x" * 300_000)}
     assert engine.post(job.key, body=large).status_code == 200
-    assert engine.post(job.key, body=large | {"padding": [[]] * 200}).status_code == 413
+    assert engine.post(job.key, body=large | {"padding": [[]] * 20_000}).status_code == 413
 
 
 def test_jobs_together_cannot_exhaust_the_buffers(provider, monkeypatch):
@@ -254,15 +181,15 @@ def test_large_bodies_are_never_decoded_in_the_gateway_process(provider, start, 
     assert max(sizes, default=0) < 20_000
 
 
-def test_idle_job_holds_no_response_or_upstream_session(engine, monkeypatch):
+def test_idle_job_holds_no_response_or_provider_connection(engine, monkeypatch):
     def held():
         gc.collect()
         objects = gc.get_objects()
-        return {id(one) for one in objects if type(one) is aiohttp.ClientSession} | {
+        return {id(one) for one in objects if type(one) is ProviderConnection} | {
             id(one) for one in objects if type(one) is web.Response and one.body
         }
 
-    monkeypatch.setattr("maxwell.gateway.upstream_pool._KEEPALIVE_S", 0.001)
+    monkeypatch.setattr("maxwell.gateway.http_client.pool._KEEPALIVE_S", 0.001)
     before, job, connection = held(), engine.job(), engine.connect()
     assert engine.call(job, connection) == 200
     engine.until(lambda: held() <= before)
@@ -272,7 +199,6 @@ def test_idle_job_holds_no_response_or_upstream_session(engine, monkeypatch):
 def test_idle_connections_give_way_when_descriptors_run_out(provider, monkeypatch):
     popen, limited = subprocess.Popen, ["sh", "-c", 'ulimit -n 64 && exec "$@"', "sh"]
     monkeypatch.setattr(subprocess, "Popen", lambda argv, **rest: popen(limited + argv, **rest))
-    monkeypatch.setattr(Handler, "protocol_version", "HTTP/1.0")  # Closes upstream connections.
     with running(GatewayProcess(), provider) as engine:
         busy = engine.job(has_socket=False)
         waiting = engine.hold(busy)
@@ -345,7 +271,7 @@ def test_jobs_survive_a_stopped_and_a_killed_process(provider, monkeypatch):
         assert (costs(ending), second.in_flight) == ([(1, reserved)], 1)
 
         os.kill(pid, signal.SIGKILL)
-        engine.until(lambda: not engine.process.busy)
+        engine.until(lambda: not (first.in_flight or second.in_flight))
         assert costs(first) == costs(second) == [(1, reserved)]
         assert engine.post(part).status_code == 200
         assert engine.post(second.key, through=second).status_code == 200

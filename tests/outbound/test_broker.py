@@ -5,7 +5,6 @@ The broker connects to scripted loopback servers. DNS is mocked to return only l
 
 from __future__ import annotations
 
-import datetime
 import socket
 import ssl
 import threading
@@ -14,14 +13,12 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from maxwell.config import RequestConfig
 from maxwell.outbound.errors import ECONNREFUSED, EPROTO, ETIMEDOUT
 from maxwell.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable
+from support.certificates import server_tls_context
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi"
 
@@ -154,26 +151,6 @@ def test_certificate_is_verified_against_hostname(
     response = send_request(fake_dns(server.port, "127.0.0.1", "127.0.0.2", scheme="https"))
     assert response.errno == errno
     assert len(server.seen) == (errno == 0)
-
-
-def server_tls_context(directory: Path, name: str) -> ssl.SSLContext:
-    """Returns a server TLS context and writes its self-signed certificate to `own.pem`."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    now, day = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
-    certificate = (
-        x509.CertificateBuilder(subject, subject, key.public_key(), 1, now - day, now + day)
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .sign(key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    (directory / "own.pem").write_bytes(certificate.public_bytes(pem))
-    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (directory / "key.pem").write_bytes(secret)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(directory / "own.pem", directory / "key.pem")
-    return context
 
 
 def test_all_addresses_refusing_returns_econnrefused(

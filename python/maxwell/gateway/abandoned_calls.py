@@ -6,20 +6,23 @@ import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.connections import Connection
 from maxwell.gateway.job_limits import is_disconnected
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
 
-    import aiohttp
     from aiohttp import web
 
+    from maxwell.gateway.http_client.response import Response
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.response_reader import StreamReader
     from maxwell.gateway.upstream import Upstream
 
 _DISCONNECT_POLL_S: Final = 0.2
 _POLLS_PER_TIMEOUT: Final = 120
+_LAST_EVENTS_S: Final = 0.1
+"""A client may leave after the last text, while the end of the stream is on its way."""
 
 
 def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
@@ -29,14 +32,15 @@ def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
 
 
 async def close_when_abandoned(
-    request: web.BaseRequest, reply: aiohttp.ClientResponse, reader: StreamReader
+    request: web.BaseRequest, reply: Response, reader: StreamReader
 ) -> None:
     """Closes the provider's stream after the client's, unless only its usage remains."""
-    while not reader.state.finished:
-        if is_disconnected(request):
-            reply.close()
-            return
-        await asyncio.sleep(_DISCONNECT_POLL_S)
+    connection = request.protocol
+    assert isinstance(connection, Connection)
+    await connection.lost.wait()
+    await asyncio.sleep(_LAST_EVENTS_S)
+    if not reader.state.finished:
+        reply.close()
 
 
 @asynccontextmanager

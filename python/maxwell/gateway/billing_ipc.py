@@ -139,6 +139,29 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     transformers: tuple[ServedTransformer, ...] = ()
     core_power_mw: int = 0
     """The power that converts the CPU time of `transformers` to energy."""
+    state: bytes = b""
+    """`Released.state`, if the job comes from another worker."""
+
+
+class Elsewhere(msgspec.Struct, tag="elsewhere"):
+    """Announces a job of another worker. `prefix` is empty if it may use only its Unix socket."""
+
+    prefix: str
+
+
+class Release(msgspec.Struct, tag="release"):
+    """Asks a worker to give up a job as soon as it has no request in progress."""
+
+
+class Retire(msgspec.Struct, tag="retire"):
+    """Asks a worker that has no jobs to hand over its connections and exit."""
+
+
+class Handover(msgspec.Struct, tag="handover"):
+    """Carries a client's connection to the engine, and from there to its job's worker."""
+
+    received: bytes
+    """The start of its next request."""
 
 
 class Close(msgspec.Struct, tag="close"):
@@ -239,8 +262,26 @@ class Sync(msgspec.Struct, tag="sync"):
     id: int
 
 
-ToGateway: TypeAlias = Setup | Close | Granted
-ToOwner: TypeAlias = Reserve | Extend | Settle | Refused | Split | Join | Closed | Sync
+class Released(msgspec.Struct, tag="released"):
+    """The reply to `Release`."""
+
+    state: bytes
+    """What the worker has learned from the job's calls. Only workers decode it."""
+
+
+class Load(msgspec.Struct, tag="load", frozen=True):
+    """Reports a worker's latest second; see `GatewayLoad`."""
+
+    busy_percent: int
+    waiting_requests: int = 0
+    longest_wait_ms: int = 0
+
+
+Instruction: TypeAlias = Setup | Close | Elsewhere | Release | Retire | Handover
+ToGateway: TypeAlias = Instruction | Granted
+ToOwner: TypeAlias = (
+    Reserve | Extend | Settle | Refused | Split | Join | Closed | Sync | Released | Load | Handover
+)
 
 _encoder: Final = msgspec.json.Encoder()
 _to_gateway: Final = msgspec.json.Decoder(tuple[int, ToGateway])

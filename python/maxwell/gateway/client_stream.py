@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import aiohttp
 
+from maxwell.gateway.job_limits import is_disconnected
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
@@ -22,7 +24,17 @@ class ClientStream:
     def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         self._request = request
         self.response = response
+        self._transport = request.transport
+        self._is_chunked = False
         self._disconnected_at: float | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the client is connected, and its socket has taken everything so far."""
+        transport = self._transport
+        return not (
+            transport is None or transport.is_closing() or transport.get_write_buffer_size()
+        )
 
     @property
     def disconnected_s(self) -> float:
@@ -33,11 +45,23 @@ class ClientStream:
     async def open(self) -> None:
         """Sends the response headers."""
         await self._run_or_abort(self.response.prepare(self._request))
+        self._is_chunked = self.response.headers.get("Transfer-Encoding") == "chunked"
+
+    def send(self, data: bytes) -> None:
+        """Sends data without waiting for the client, which must be connected."""
+        if data and self._transport is not None:
+            self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked else data)
 
     async def write(self, data: bytes) -> None:
         """Sends data, unless the client has disconnected."""
-        if data and self._disconnected_at is None:
-            await self._run_or_abort(self.response.write(data))
+        if not data or self._disconnected_at is not None:
+            return
+        if is_disconnected(self._request):
+            self.abort()
+            return
+        self.send(data)
+        if not self.is_ready:
+            await self._run_or_abort(self._request.writer.drain())
 
     async def close(self) -> None:
         """Ends the response normally."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import resource
-from typing import TYPE_CHECKING, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Protocol
 
 from aiohttp import web
 
@@ -26,6 +27,13 @@ _ACCEPTS_MAX: Final = 16
 """Connections accepted from one listener before other work gets a turn."""
 _ACCEPT_RETRY_S: Final = 0.1
 _READ_BUFFER_BYTES: Final = 1 << 16
+_HANDOVER_BYTES_MAX: Final = 1 << 20
+
+
+class Abortable(Protocol):
+    """A connection that returns its descriptor to the pool when it is aborted."""
+
+    def abort(self) -> None: ...
 
 
 class DescriptorPool:
@@ -35,26 +43,32 @@ class DescriptorPool:
     An idle job holds one for each open connection, and a sandbox or VM one more for its listener.
 
     Attributes:
-        idle: the connections that are between requests, oldest first.
+        idle: the clients' connections that are between requests, oldest first.
+        spare: the providers' idle connections, oldest first. They are closed before any other.
     """
 
     def __init__(self) -> None:
         self.size = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         self.free = self.size - self.size // _DESCRIPTORS_DIVISOR
         self.idle: dict[Connection, None] = {}
+        self.spare: dict[Abortable, None] = {}
 
     def make_room(self, held: int) -> bool:
         """Closes idle connections until a job with `held` of them may have one more, if it can."""
         needed = (held + 1) * _CONNECTION_DESCRIPTORS
-        while self.free < needed and self.idle:
-            next(iter(self.idle)).abort()
+        while self.free < needed and (self.spare or self.idle):
+            next(iter(self.spare or self.idle)).abort()
         return self.free >= needed
 
 
 class Connection(web.RequestHandler):
-    """A client's connection, which counts against the limit of one group."""
+    """A client's connection, which counts against the limit of one group.
 
-    def __init__(self, server: web.Server, group: ConnectionGroup) -> None:
+    Args:
+        received: the bytes that another worker has already read from it.
+    """
+
+    def __init__(self, server: web.Server, group: ConnectionGroup, received: bytes = b"") -> None:
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -63,9 +77,26 @@ class Connection(web.RequestHandler):
             auto_decompress=False,  # `read_request` does it, and reports errors as providers do.
         )
         self.group = group
+        self.lost = asyncio.Event()
         self._stream: asyncio.Transport | None = None
         self._is_aborted = False
         self._response: web.StreamResponse | None = None
+        self._is_serving = False
+        self._unrouted: bytes | None = received
+        """The next request's bytes so far. None while this worker is serving one, or if unknown."""
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the connection has been closed by force, or handed over."""
+        return self._is_aborted
+
+    @property
+    def can_hand_over(self) -> bool:
+        """Whether another process can continue, given the socket and `hand_over`'s bytes."""
+        stream = self._stream
+        if self._is_serving or self._unrouted is None or stream is None:
+            return False
+        return not stream.get_write_buffer_size()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -73,15 +104,37 @@ class Connection(web.RequestHandler):
         self._stream = self.transport
         if self._is_aborted:
             self.abort()
+        elif received := self._unrouted:
+            self._unrouted = b""
+            self.data_received(received)
+        elif not self.group.is_anonymous:
+            self.group.pool.idle[self] = None
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._stream = None
+        self.lost.set()
         self.group.discard(self)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         self.group.pool.idle.pop(self, None)
+        if self._unrouted is not None:
+            fits = len(self._unrouted) + len(data) <= _HANDOVER_BYTES_MAX
+            self._unrouted = self._unrouted + data if fits else None
         super().data_received(data)
+
+    def hand_over(self) -> tuple[socket.socket, bytes] | None:
+        """Stops serving, and returns the socket and the start of its next request, if it can."""
+        found = None
+        if self.can_hand_over and self._stream is not None and not self._stream.is_closing():
+            with suppress(OSError):  # Out of descriptors.
+                found = self._stream.get_extra_info("socket").dup(), self._unrouted or b""
+        self.abort()
+        return found
+
+    def keep_request(self) -> None:
+        """Records that this worker serves the current request."""
+        self._is_serving, self._unrouted = True, None
 
     def begin_request(self) -> None:
         """Keeps the connection from being closed as idle until the current task ends."""
@@ -90,17 +143,21 @@ class Connection(web.RequestHandler):
         self.group.pool.idle.pop(self, None)
         task.add_done_callback(self._end_request)
 
-    def end_with(self, response: web.StreamResponse) -> None:
+    def end_with(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         """Frees the current request's response once it is written.
 
         aiohttp would keep it until the connection's next request.
         """
         self._response = response
+        # The next byte starts a request, unless a body is unread or requests are pipelined.
+        if request.content.is_eof() and not self._messages:
+            self._unrouted = b""
 
     def _end_request(self, _: object) -> None:
         response, self._response = self._response, None
         if isinstance(response, web.Response):
             response.body = None
+        self._is_serving = False
         if not (self._is_aborted or self._stream is None or self._stream.get_write_buffer_size()):
             self.group.pool.idle[self] = None
 
@@ -119,10 +176,10 @@ class ConnectionGroup:
         self.pool = pool
         wanted = ANONYMOUS_CONNECTIONS_MAX if is_anonymous else JOB_CONNECTIONS_MAX
         self.limit = min(wanted, pool.size // _DESCRIPTORS_DIVISOR)
-        self._is_anonymous = is_anonymous
+        self.is_anonymous = is_anonymous
         self._members: dict[Connection, None] = {}
         self._listener: socket.socket | None = None
-        self._server: web.Server | None = None
+        self.server: web.Server | None = None
         self._is_accepting = False
         self._opening: dict[asyncio.Task[None], None] = {}
 
@@ -133,10 +190,33 @@ class ConnectionGroup:
     ) -> None:
         """Takes over a listener and adds its connections to the group."""
         listener.setblocking(False)
-        self._listener, self._server = listener, web.Server(handler)
+        self._listener, self.server = listener, web.Server(handler)
         self.pool.free -= 1
         self.pool.make_room(0)
         self._resume()
+
+    def has_room(self) -> bool:
+        """Returns whether `take` may add a connection, closing idle ones if necessary."""
+        held = 0 if self.is_anonymous else len(self._members)
+        return len(self._members) < self.limit and self.pool.make_room(held)
+
+    def take(
+        self, client: socket.socket, received: bytes, server: web.Server | None = None
+    ) -> None:
+        """Adds a connection. `server` defaults to that of the group's listener."""
+        if (server := server or self.server) is None:
+            client.close()
+            return
+        connection = Connection(server, self, received)
+        self._add(connection)
+        task = asyncio.create_task(_open(connection, client))
+        self._opening[task] = None
+        task.add_done_callback(self._opening.pop)
+
+    @property
+    def members(self) -> list[Connection]:
+        """The connections."""
+        return list(self._members)
 
     def adopt(self, connection: Connection) -> None:
         """Moves a connection into the group.
@@ -163,13 +243,17 @@ class ConnectionGroup:
 
     def close(self) -> None:
         """Closes the listener and aborts the connections."""
+        self.stop_listening()
+        for connection in self.members:
+            connection.abort()
+
+    def stop_listening(self) -> None:
+        """Closes the listener."""
         self._pause()
         if self._listener is not None:
             self._listener.close()
-            self._listener = self._server = None
+            self._listener = None
             self.pool.free += 1
-        for connection in list(self._members):
-            connection.abort()
 
     def _add(self, connection: Connection) -> None:
         connection.group = self
@@ -192,13 +276,12 @@ class ConnectionGroup:
 
     def _accept(self) -> None:
         assert self._listener is not None
-        assert self._server is not None
         for _ in range(_ACCEPTS_MAX):
             is_full = len(self._members) >= self.limit
-            if is_full and not self._is_anonymous:
+            if is_full and not self.is_anonymous:
                 self._pause()
                 return
-            if not self.pool.make_room(0 if self._is_anonymous else len(self._members)):
+            if not self.pool.make_room(0 if self.is_anonymous else len(self._members)):
                 self._retry_later()
                 return
             try:
@@ -210,11 +293,7 @@ class ConnectionGroup:
                 return
             if is_full:
                 next(iter(self._members)).abort()
-            connection = Connection(self._server, self)
-            self._add(connection)
-            task = asyncio.create_task(_open(connection, client))
-            self._opening[task] = None
-            task.add_done_callback(self._opening.pop)
+            self.take(client, b"")
 
 
 async def _open(connection: Connection, client: socket.socket) -> None:

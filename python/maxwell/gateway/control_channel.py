@@ -1,70 +1,64 @@
-"""The gateway's end of the control connection, which carries the messages of every job."""
+"""A worker's end of the control connection, which carries the messages of all of its jobs."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
-from collections import deque
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.billing_ipc import NO_JOB, Granted, Sync, read_by_gateway, write
+from maxwell.gateway.message_socket import MessageSocket
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import Callable
 
-    from maxwell.gateway.billing_ipc import Close, Setup, ToOwner
+    from maxwell.gateway.billing_ipc import Instruction, ToOwner
 
-_READ_BYTES: Final = 1 << 16
 _SYNC_INTERVAL_S: Final = 0.01
 """Limits how often requests with invalid keys can wake the engine."""
+_QUEUED_CONNECTIONS_MAX: Final = 1_024
+"""Connections that may wait for the engine, which can be suspended. Further ones are closed."""
 
 
 class ControlChannel:
-    """Exchanges messages with the engine. Uses the socket directly, to receive descriptors."""
+    """Exchanges messages with the engine."""
 
     def __init__(self, control: socket.socket) -> None:
-        control.setblocking(False)
-        self._socket = control
+        self._socket = MessageSocket(control)
         self._loop = asyncio.get_running_loop()
-        self._incoming = bytearray()
-        self._outgoing = bytearray()
-        self._listeners: deque[socket.socket | None] = deque()
+        self._ended: asyncio.Future[None] = self._loop.create_future()
         self._pending: dict[tuple[int, int], asyncio.Future[Granted]] = {}
         self._sync_ids = count(1)
         self._sync_lock = asyncio.Lock()
         self._next_sync: asyncio.Task[None] | None = None
 
-    async def run(self, on_message: Callable[[int, Setup | Close], None]) -> None:
+    @property
+    def is_blocked(self) -> bool:
+        """Whether messages are waiting for the engine to read earlier ones."""
+        return self._socket.is_blocked
+
+    async def run(self, on_message: Callable[[int, Instruction], None]) -> None:
         """Dispatches replies and passes on other messages until the engine disconnects."""
-        readable = asyncio.Event()
-        self._loop.add_reader(self._socket, readable.set)
+        self._loop.add_reader(self._socket, self._on_readable, on_message)
         try:
-            while await readable.wait():
-                readable.clear()
-                if (lines := self._read()) is None:
-                    return
-                for number, message in map(read_by_gateway, lines):
-                    if not isinstance(message, Granted):
-                        on_message(number, message)
-                    elif (reply := self._pending.get((number, message.id))) and not reply.done():
-                        reply.set_result(message)
+            await self._ended
         finally:
             self._loop.remove_reader(self._socket)
 
-    def take_listener(self) -> socket.socket | None:
-        """Returns the socket of the current `Setup`; None if this process had no room for it."""
-        return self._listeners.popleft()
+    def take_attachment(self) -> socket.socket | None:
+        """Returns the socket of the current message; None if this process had no room for it."""
+        return self._socket.take_attachment()
 
-    def send(self, job: int, message: ToOwner) -> None:
-        """Sends a job's message without blocking."""
-        is_blocked = bool(self._outgoing)
-        self._outgoing += write(job, message)
-        if not is_blocked:
-            self._write()
-            if self._outgoing:
-                self._loop.add_writer(self._socket, self._on_writable)
+    def send(self, job: int, message: ToOwner, client: socket.socket | None = None) -> None:
+        """Sends a job's message without blocking, and gives away the connection `client`."""
+        if client is not None and self._socket.queued_connections >= _QUEUED_CONNECTIONS_MAX:
+            client.close()
+            return
+        was_blocked = self._socket.is_blocked
+        self._socket.send(write(job, message), client, gives=client is not None)
+        if self._socket.is_blocked and not was_blocked:
+            self._loop.add_writer(self._socket, self._on_writable)
 
     async def request(self, job: int, message: ToOwner, request_id: int) -> Granted:
         """Sends a job's message and returns the reply."""
@@ -81,6 +75,11 @@ class ControlChannel:
             self._next_sync = asyncio.create_task(self._sync())
         await asyncio.shield(self._next_sync)
 
+    def stop(self) -> None:
+        """Makes `run` return."""
+        if not self._ended.done():
+            self._ended.set_result(None)
+
     def close(self) -> None:
         """Closes the connection."""
         self._loop.remove_writer(self._socket)
@@ -93,34 +92,21 @@ class ControlChannel:
             request_id = next(self._sync_ids)
             await self.request(NO_JOB, Sync(request_id), request_id)
 
-    def _read(self) -> list[bytes] | None:
-        """Returns the complete lines that have arrived, or None at EOF."""
+    def _on_readable(self, on_message: Callable[[int, Instruction], None]) -> None:
+        if self._ended.done():
+            return
         try:
-            data, descriptors, flags, _ = socket.recv_fds(self._socket, _READ_BYTES, 1)
-        except BlockingIOError:
-            return []
-        except OSError:
-            return None
-        for descriptor in descriptors:
-            os.set_inheritable(descriptor, False)
-            self._listeners.append(socket.socket(fileno=descriptor))
-        if flags & socket.MSG_CTRUNC:
-            self._listeners.append(None)
-        self._incoming += data
-        if b"\n" not in data:
-            return [] if data else None
-        *lines, self._incoming = self._incoming.split(b"\n")
-        return [bytes(line) for line in lines]
-
-    def _write(self) -> None:
-        try:
-            del self._outgoing[: self._socket.send(self._outgoing)]
-        except BlockingIOError:
-            pass
-        except OSError:
-            self._outgoing.clear()  # The engine has exited, and `run` is about to return.
+            if (lines := self._socket.read()) is None:
+                self.stop()
+            for number, message in map(read_by_gateway, lines or ()):
+                if not isinstance(message, Granted):
+                    on_message(number, message)
+                elif (reply := self._pending.get((number, message.id))) and not reply.done():
+                    reply.set_result(message)
+        except Exception as error:  # Later messages depend on this one, so the worker must end.
+            self._ended.set_exception(error)
 
     def _on_writable(self) -> None:
-        self._write()
-        if not self._outgoing:
+        self._socket.flush()
+        if not self._socket.is_blocked:
             self._loop.remove_writer(self._socket)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import re
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Final
 
-import aiohttp
 import msgspec
-from aiohttp import web
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.hosted_features import unbounded_error
+from maxwell.gateway.http_client.errors import ProviderError
 from maxwell.gateway.http_helpers import read_request, read_response, relayed_response
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.large_requests import request_object
@@ -20,6 +19,8 @@ from maxwell.gateway.offload import offload_if_large
 from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
+    from aiohttp import web
+
     from maxwell.gateway.upstream import Upstream
 
 _UPLOAD_URL: Final = "X-Goog-Upload-URL"
@@ -64,9 +65,10 @@ async def _send(
     request: web.BaseRequest, route: Route, upstream: Upstream, data: bytes
 ) -> tuple[web.Response, bytes]:
     try:
-        async with await upstream.send(
-            request, route.path, data or None, is_unversioned=route.is_unversioned
-        ) as response:
+        response = await upstream.send(
+            request, route.path, data, is_unversioned=route.is_unversioned
+        )
+        with closing(response):
             body = await read_response(response)
             relayed = relayed_response(response, body, upstream.redactor)
             headers = relayed.headers
@@ -75,6 +77,6 @@ async def _send(
                 url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"
                 headers[_UPLOAD_URL] = f"{url}?{headers[_UPLOAD_URL].partition('?')[2]}"
             return relayed, body
-    except (aiohttp.ClientError, TimeoutError) as error:
+    except (ProviderError, TimeoutError) as error:
         text = f"{upstream.address}: {str(error) or type(error).__name__}"
         raise Refusal("unreachable", text) from error

@@ -20,8 +20,7 @@ from maxwell.gateway.job_limits import hold_bytes
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from aiohttp import ClientResponse
-
+    from maxwell.gateway.http_client.response import Response
     from maxwell.gateway.key_redaction import KeyRedactor
 
 BODY_BYTES_MAX: Final = 64 << 20
@@ -92,7 +91,7 @@ def traceparent(request: web.BaseRequest) -> str:
     return match[1] if match and not (match[2] and match[1].startswith("00")) else ""
 
 
-def client_headers(response: ClientResponse, redactor: KeyRedactor) -> CIMultiDict[str]:
+def client_headers(response: Response, redactor: KeyRedactor) -> CIMultiDict[str]:
     """Returns a provider's response headers, without its key or connection-specific headers."""
     excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
@@ -100,11 +99,6 @@ def client_headers(response: ClientResponse, redactor: KeyRedactor) -> CIMultiDi
         for name, value in response.headers.items()
         if name.lower() not in excluded
     )
-
-
-def is_framed(response: ClientResponse) -> bool:
-    """Returns whether a response marks its end, so that a dropped connection raises an error."""
-    return "Content-Length" in response.headers or "Transfer-Encoding" in response.headers
 
 
 async def read_request(request: web.BaseRequest) -> bytes:
@@ -131,14 +125,14 @@ async def read_request(request: web.BaseRequest) -> bytes:
     return body.getvalue()
 
 
-async def read_response(response: ClientResponse) -> bytes:
+async def read_response(response: Response) -> bytes:
     """Reads the provider's response body into memory.
 
     Raises:
         Refusal: the body exceeds 64 MiB, or the job has too much data buffered.
     """
     body = BytesIO()
-    async for chunk in response.content.iter_any():
+    async for chunk in response.chunks():
         body.write(chunk)
         if body.tell() > BODY_BYTES_MAX:
             raise Refusal(
@@ -149,7 +143,7 @@ async def read_response(response: ClientResponse) -> bytes:
     return body.getvalue()
 
 
-def relayed_response(response: ClientResponse, body: bytes, redactor: KeyRedactor) -> web.Response:
+def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> web.Response:
     """Builds the client's copy of a provider's response."""
     body = redactor.body(body, is_error=response.status >= 300)
     content = BytesIO(body) if len(body) > _WRITE_BYTES_MAX else body

@@ -7,15 +7,22 @@ import os
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.turns import Share
+
 if TYPE_CHECKING:
     from aiohttp import web
+
+    from maxwell.gateway.turns import Turns
 
 REQUEST_BYTES_MAX: Final = 256 << 20
 """A job that has this much buffered cannot send more."""
 BUFFERED_BYTES_MAX: Final = 512 << 20
 """The limit when reading responses. It is higher because they have been paid for."""
-POOL_BYTES: Final = max(1 << 30, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 8)
-"""The limit for all jobs together."""
+_ADDED_POOL_BYTES: Final = 1 << 30
+POOL_BYTES: Final = max(
+    _ADDED_POOL_BYTES, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 8
+)
+"""The limit for all jobs of the first worker together."""
 
 
 class BufferPool:
@@ -27,30 +34,28 @@ class BufferPool:
     def __init__(self) -> None:
         self.free_bytes = POOL_BYTES
 
+    def shrink(self) -> None:
+        """Lowers the limit to that of an added worker, so that all of them fit in memory."""
+        self.free_bytes -= max(0, POOL_BYTES - _ADDED_POOL_BYTES)
+
 
 class JobLimits:
     """One job's share of the gateway process."""
 
-    __slots__ = ("_starting", "buffered_bytes", "offloading", "pool", "requests")
+    __slots__ = ("_share", "_turns", "buffered_bytes", "offloading", "pool")
 
-    def __init__(self, pool: BufferPool) -> None:
+    def __init__(self, pool: BufferPool, turns: Turns) -> None:
         self.pool = pool
         self.buffered_bytes = 0
-        self.requests: dict[asyncio.Task[object], web.BaseRequest] = {}
-        """The requests in progress."""
         self.offloading = asyncio.Lock()
-        self._starting = asyncio.Lock()
+        self._turns, self._share = turns, Share()
 
-    async def admit(self, task: asyncio.Task[object]) -> None:
-        """Waits for the turn of the current task's request, and counts its bytes until it ends.
-
-        A job starts one request per iteration of the event loop, however many it has sent.
-        """
+    async def admit(self, task: asyncio.Task[object], size_bytes: int | None) -> None:
+        """Waits for the turn of the current task's request, and counts its bytes until it ends."""
         buffers = _RequestBuffers(self)
         _current.set(buffers)
         task.add_done_callback(lambda _: buffers.add(-buffers.size_bytes))
-        async with self._starting:
-            await asyncio.sleep(0)
+        await self._turns.wait(self._share, size_bytes or 0)
 
 
 class _RequestBuffers:
@@ -75,12 +80,6 @@ def current_job() -> JobLimits:
 def is_disconnected(request: web.BaseRequest) -> bool:
     """Returns whether the client has closed its connection."""
     return request.transport is None or request.transport.is_closing()
-
-
-def has_concurrent_request(request: web.BaseRequest) -> bool:
-    """Returns whether a client of the current job is waiting for another response as well."""
-    others = (other for other in current_job().requests.values() if other is not request)
-    return not all(map(is_disconnected, others))
 
 
 def hold_bytes(count: int, *, is_request: bool = False) -> bool:

@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 from contextlib import nullcontext, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from maxwell.gateway.aws_settings import CREDENTIALS_PATH
 from maxwell.gateway.aws_signing import placeholder_credentials
 from maxwell.gateway.azure_deployments import identify_deployment
+from maxwell.gateway.budget_client import BudgetClient
 from maxwell.gateway.connections import ConnectionGroup
 from maxwell.gateway.environment import job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.hosted_features import admit_features
+from maxwell.gateway.http_client.pool import UpstreamPool
 from maxwell.gateway.http_helpers import read_request, refusal_response, traceparent
 from maxwell.gateway.job_limits import JobLimits
-from maxwell.gateway.large_requests import parse_body, requested_model, with_body
+from maxwell.gateway.large_requests import parse_body, requested_model, with_history
 from maxwell.gateway.loops.conversations import Conversations
 from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
@@ -30,8 +34,7 @@ from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, SubBudgets
-from maxwell.gateway.upstream import Upstream
-from maxwell.gateway.upstream_pool import UpstreamPool
+from maxwell.gateway.upstream import Learned, Upstream
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
 
 if TYPE_CHECKING:
@@ -39,12 +42,29 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.gateway.billing_ipc import Account, Setup
-    from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.connections import DescriptorPool
+    from maxwell.gateway.control_channel import ControlChannel
+    from maxwell.gateway.http_client.pacing import StreamPoller
     from maxwell.gateway.job_limits import BufferPool
     from maxwell.gateway.model_servers.transformers.service import TransformerService
+    from maxwell.gateway.turns import Turns
 
 _REASON_LENGTH_MAX: Final = 500
+_State: TypeAlias = tuple[int, Conversations, dict[str, Learned]]
+
+
+class Shared(NamedTuple):
+    """What the jobs of a gateway process have in common.
+
+    Attributes:
+        tls: returns the context that verifies providers' certificates.
+    """
+
+    tls: Callable[[], ssl.SSLContext]
+    buffers: BufferPool
+    descriptors: DescriptorPool
+    poller: StreamPoller
+    turns: Turns
 
 
 class JobServer:
@@ -52,30 +72,21 @@ class JobServer:
 
     The parts that need more than `setup` are built during the job's first request, so a setting
     that they cannot use fails only that job's requests.
-
-    Args:
-        tls: returns the context that verifies providers' certificates.
     """
 
-    def __init__(
-        self,
-        setup: Setup,
-        budget_client: BudgetClient,
-        tls: Callable[[], ssl.SSLContext],
-        buffers: BufferPool,
-        descriptors: DescriptorPool,
-    ) -> None:
-        self._setup = setup
-        self._budget_client = budget_client
+    def __init__(self, number: int, setup: Setup, channel: ControlChannel, shared: Shared) -> None:
+        state: _State = pickle.loads(setup.state) if setup.state else (1, Conversations(), {})  # noqa: S301 - written by another worker
+        first_id, self._conversations, self._learned = state
+        self._setup = replace(setup, state=b"")
+        self._budget_client = budget_client = BudgetClient(channel, number, first_id)
         self._sub_budgets = SubBudgets(setup, budget_client)
-        self._limits = JobLimits(buffers)
-        self._conversations = Conversations()
-        self._pool = UpstreamPool(setup, tls)
+        self._limits = JobLimits(shared.buffers, shared.turns)
+        self._pool = UpstreamPool(shared.tls, shared.descriptors, shared.poller)
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
-        self._tasks = self._limits.requests
+        self._tasks: set[asyncio.Task[object]] = set()
         self.key_prefix = job_prefix(setup.key)
-        self.connections = ConnectionGroup(descriptors)
+        self.connections = ConnectionGroup(shared.descriptors)
 
     def accepts(self, key: str) -> bool:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
@@ -87,33 +98,43 @@ class JobServer:
         assert task is not None
         if not (self._setup.is_confined or route.api or route.is_free):
             route = find_route(request.method, request.path, is_confined=False)
-        self._tasks[task] = request
-        self._pool.on_busy()
+        self._tasks.add(task)
         try:
             # A call outlives its connection if the client disconnects.
             if len(self._tasks) > (limit := self.connections.limit):
                 raise Refusal("busy", f"too many calls are in progress (maximum {limit:,})")
-            await self._limits.admit(task)
+            await self._limits.admit(task, request.content_length)
             return await self._dispatch(request, route, key)
         except Refusal as refusal:
             if upstream := self._upstreams.get(route.provider):
                 refusal.message = upstream.redactor.text(refusal.message)
             return refusal_response(refusal, route.protocol)
         finally:
-            del self._tasks[task]
-            if not self._tasks:
-                self._pool.on_idle()
+            self._tasks.remove(task)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no request is in progress, so that the job can move to another worker."""
+        return not self._tasks and all(one.can_hand_over for one in self.connections.members)
+
+    def state(self) -> bytes:
+        """Returns the `Setup.state` with which another worker continues."""
+        return pickle.dumps((self._budget_client.next_id(), self._conversations, self._learned))
+
+    def release(self) -> None:
+        """Frees the sockets and processes of a job that has no request in progress."""
+        self.connections.close()
+        if self._transformers is not None:
+            self._transformers.close()
+        self._pool.close()
 
     async def close(self) -> None:
         """Cancels in-flight requests, waits for their reservations to settle and disconnects."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self.connections.close()
-        if self._transformers is not None:
-            self._transformers.close()
+        self.release()
         self._budget_client.close()
-        await self._pool.close()
 
     @cached_property
     def _tariff(self) -> Tariff:
@@ -198,7 +219,9 @@ class JobServer:
             )
         call_type = Call if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
-        step = await with_body(parsed, lambda whole: latest_step(operation, whole.body))
+        step = await with_history(
+            parsed, lambda whole: latest_step(operation, whole.body, whole.history)
+        )
         # A stored conversation must not grow between a call's reservation and its response.
         async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
             call = call_type(request, route, parsed, upstream, self._budget_client)
@@ -213,7 +236,10 @@ class JobServer:
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
             )
         if name not in self._upstreams:
-            self._upstreams[name] = Upstream(name, provider, self._pool, self._tariff)
+            learned = self._learned.setdefault(name, Learned())
+            self._upstreams[name] = Upstream(
+                name, provider, self._pool, self._tariff, self._setup.read_timeout_s, learned
+            )
             self._upstreams[name].stops_billing = name in self._setup.cancelling
         return self._upstreams[name]
 

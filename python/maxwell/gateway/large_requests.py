@@ -14,6 +14,7 @@ from maxwell.gateway.model_request import parse_form_request, parse_request
 from maxwell.gateway.multipart_form import is_form
 from maxwell.gateway.offload import complexity_if_small, offload, offload_if_large
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
+from maxwell.gateway.request_history import EncodedHistory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,9 +38,13 @@ def request_object(data: bytes) -> Json:
     Raises:
         Refusal: the body has too many values.
     """
+    _check_complexity(data)
+    return as_object(decode(data))
+
+
+def _check_complexity(data: bytes) -> None:
     if is_too_complex(data, _REQUEST_COMPLEXITY_MAX):
         raise Refusal("size", "the request has too many JSON values")
-    return as_object(decode(data))
 
 
 async def requested_model(data: bytes) -> str:
@@ -56,21 +61,32 @@ async def requested_model(data: bytes) -> str:
 async def parse_body(
     api: ApiAdapter, data: bytes, model: str | None, content_type: str = ""
 ) -> ModelRequest:
-    """Calls `parse_request`. Read the result's body only through `with_body`."""
+    """Calls `parse_request`. Read the result's body only through `with_body` or `with_history`."""
     if is_form(content_type):
         return parse_form_request(api, content_type, data, model)
 
     def parse() -> ModelRequest:
-        return parse_request(api, data, model, request_object(data))
+        _check_complexity(data)
+        return parse_request(api, data, model)
 
-    if (complexity := complexity_if_small(data)) is None:
+    history = EncodedHistory.find(data, api.history_key, api.notable_words)
+    complexity = complexity_if_small(data) if history is None else history.complexity
+    if complexity is None:
         return await offload(lambda: _pack(parse()))
     hold_bytes(complexity * _BYTES_PER_COMPLEXITY)
-    return parse()
+    return parse_request(api, data, model, history)
 
 
 async def with_body(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
     """Calls `work` with a request whose `body` is complete; see `offload` for its restrictions."""
+    if (history := request.history) is not None:
+        body = request.body | {history.key: history.decode(0, len(history))}
+        request = replace(request, body=body, history=None)
+    return await with_history(request, work)
+
+
+async def with_history(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
+    """Like `with_body`, but faster, because the messages may be encoded in `history`."""
     if not request.packed:
         return work(request)
     return await offload(lambda: work(_unpack(request)))

@@ -15,6 +15,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import Json
 from maxwell.gateway.multipart_form import parse_form
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
+from maxwell.gateway.request_history import EncodedHistory
 from maxwell.gateway.web_search import WebSearch
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ PROOF_FIELD: Final = "maxwell_proof"
 """The request field that asks for a proof, and the response field that holds it."""
 FORM_FIELDS: Final = ("model", "n", "output_format", "quality", "size")
 """The fields of a multipart request that affect its cost."""
+CACHE_WORDS: Final = ("cache_control", "prompt_cache_options", "ttl")
+"""The keys by which a request asks for cache writes."""
 _FIELD_BYTES_MAX: Final = 1_024
 _ATTEMPTS_MAX: Final = 16
 _TEMPLATE_TOKENS: Final = 64
@@ -58,6 +61,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
     Attributes:
         body: the JSON to forward. If `packed` is set, it has only the keys in `added`.
+        history: the messages. If it is set, `body` has only those decoded that affect the bounds.
         packed: the rest of a large request's body, encoded.
         model: the requested model or deployment.
         input_tokens: an upper bound on the input, excluding `references`.
@@ -92,6 +96,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     body: Json
     model: str
     input_tokens: int
+    history: EncodedHistory | None = None
     packed: bytes = b""
     references: list[tuple[str, int]] = []
     conversation: str = ""
@@ -137,7 +142,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
 
 def parse_request(
-    api: ApiAdapter, data: bytes, model: str | None = None, decoded: Json | None = None
+    api: ApiAdapter, data: bytes, model: str | None = None, history: EncodedHistory | None = None
 ) -> ModelRequest:
     """Parses a request body.
 
@@ -145,14 +150,17 @@ def parse_request(
         api: the endpoint's protocol adapter.
         data: the body as received.
         model: the name in the URL, if there is one.
-        decoded: the JSON object in `data`, if the caller has it. The result takes it over.
+        history: the messages in `data`, if they may stay encoded.
 
     Raises:
         Refusal: the request is invalid.
     """
     try:
-        body = decoded or msgspec.json.decode(data, type=Json)
-        text = msgspec.json.encode(body)
+        if history is None:
+            body = msgspec.json.decode(data, type=Json)
+            text, undecoded_bytes = msgspec.json.encode(body), 0
+        else:
+            body, text, undecoded_bytes = history.decode_request()
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Refusal("request", f"the request is not a JSON object: {error}") from error
     name = model or body.get("model")
@@ -165,7 +173,8 @@ def parse_request(
             f"the request for {name[:NAME_LENGTH_MAX]!r} was not sent. Only a registered model "
             "that Maxwell serves with --model can be proved",
         )
-    request = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    input_tokens = len(text) + undecoded_bytes + HIDDEN_TOKENS
+    request = ModelRequest(body=body, model=name, input_tokens=input_tokens, history=history)
     request.is_stream = body.get("stream") is True
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
         request.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")

@@ -23,8 +23,8 @@ from maxwell.util.syscalls import close_all_except
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_INLINE_BYTES_MAX: Final = 2 << 20
-_INLINE_COMPLEXITY_MAX: Final = 100_000
+INLINE_BYTES_MAX: Final = 2 << 20
+INLINE_COMPLEXITY_MAX: Final = 100_000
 """Processing a body at either limit takes about as long as forking a few children."""
 _NICENESS: Final = 10
 
@@ -35,15 +35,15 @@ _children: Final = ThreadPoolExecutor(4)
 
 def is_large(data: bytes) -> bool:
     """Returns whether processing a JSON body in the event loop would delay other jobs."""
-    return len(data) > _INLINE_BYTES_MAX or is_too_complex(data, _INLINE_COMPLEXITY_MAX)
+    return len(data) > INLINE_BYTES_MAX or is_too_complex(data, INLINE_COMPLEXITY_MAX)
 
 
 def complexity_if_small(data: bytes) -> int | None:
     """Returns the complexity of a JSON body, or None if it `is_large`."""
-    if len(data) > _INLINE_BYTES_MAX:
+    if len(data) > INLINE_BYTES_MAX:
         return None
     found = complexity(data)
-    return found if found <= _INLINE_COMPLEXITY_MAX else None
+    return found if found <= INLINE_COMPLEXITY_MAX else None
 
 
 async def offload_if_large(data: bytes, work: Callable[[], _Result]) -> _Result:

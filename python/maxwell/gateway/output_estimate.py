@@ -21,10 +21,13 @@ _FASTER_PROVIDERS: Final = {GEMINI: 500, "groq": 3_000, "cerebras": 3_000}
 _SEARCHES_PER_S: Final = 1
 _BYTES_PER_TOKEN: Final = 4
 _BODY_BYTES_PER_TOKEN: Final = 3
+TEXT_KEYS: Final = (
+    rb"content|text|delta|arguments|partial_json|thinking|reasoning|reasoning_content|refusal"
+    rb"|response|input|data"
+)
+STRING_CONTENT: Final = rb'(?>[^"\\]++|\\.)*+'
 _TEXT: Final = re.compile(
-    rb'"(?:content|text|delta|arguments|partial_json|thinking|reasoning|reasoning_content|refusal'
-    rb'|response|input|data)": ?"((?>[^"\\]++|\\.)*+)"'
-    rb'|"(?:args|arguments)": ?(\{.*)'
+    rb'"(?:%b)": ?"(%b)"|"(?:args|arguments)": ?(\{.*)' % (TEXT_KEYS, STRING_CONTENT)
 )
 """Matches generated text. Gemini and Ollama send a tool's arguments as an object."""
 _REPEATS_TEXT: Final = re.compile(
@@ -71,6 +74,11 @@ class OutputEstimate:
         """Whether the response shows the output as it is generated."""
         return self._is_streamed and not self._may_reason
 
+    @property
+    def has_text(self) -> bool:
+        """Whether the stream has shown generated text."""
+        return self._text_bytes > 0
+
     def elapsed_s(self) -> float:
         """Returns the time since the request was sent."""
         return self._clock() - self._sent_at
@@ -87,21 +95,33 @@ class OutputEstimate:
         """Records the size of a response that is not a stream, and of the request's part in it."""
         self._body_bytes = size_bytes and max(1, size_bytes - echoed_bytes)
 
-    def add(self, event: bytes) -> None:
-        """Counts the generated text and the web searches in a stream event other than an error."""
+    def add(self, event: bytes) -> int:
+        """Counts the generated text and the web searches in a stream event other than an error.
+
+        Returns the size of the text, or 0 if the event also starts a search.
+        """
         self._heard_at = self._clock()
         if aws_event_stream.is_message(event):
             event = msgspec.json.encode(aws_event_stream.message_data(event))
         if _REPEATS_TEXT.search(event, 0, _HEAD_BYTES):
-            return
+            return 0
         size = sum(len(text or arguments) for text, arguments in _TEXT.findall(event))
         self._text_bytes += size
         self.has_started = self.has_started or bool(size or _STARTS.search(event))
-        self._searches += bool(_SEARCH.search(event, 0, _HEAD_BYTES))
+        is_search = bool(_SEARCH.search(event, 0, _HEAD_BYTES))
+        self._searches += is_search
         if _BUFFERED.search(event, 0, _HEAD_BYTES):
             self._buffered_since = self._heard_at
         elif size:
             self._buffered_since = None
+        return 0 if is_search else size
+
+    def add_similar(self, text_bytes: int) -> None:
+        """Counts the text of events that otherwise equal the latest one passed to `add`."""
+        self._heard_at = self._clock()
+        self._text_bytes += text_bytes
+        if self._buffered_since is not None:
+            self._buffered_since = self._heard_at
 
     def tokens(self, notice_s: float = 0, *, may_be_withheld: bool = False) -> int:
         """Returns the text seen plus what may be unseen, and at least one token per byte.

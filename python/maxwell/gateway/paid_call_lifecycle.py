@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
-import aiohttp
 from aiohttp import web
 from msgspec.structs import replace
 
@@ -15,9 +14,9 @@ from maxwell.gateway.abandoned_calls import can_cancel, close_when_abandoned, ti
 from maxwell.gateway.call_estimate import CallEstimate
 from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.http_helpers import (
     client_headers,
-    is_framed,
     read_response,
     relayed_response,
     traceparent,
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.http_client.response import Response
     from maxwell.gateway.loops.conversations import Conversation
     from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
@@ -124,16 +124,10 @@ class Call:
                 self._settle_unbilled()
                 return web.Response()
             return await self._forward()
-        except (
-            aiohttp.ConnectionTimeoutError,
-            aiohttp.ClientConnectorError,
-            aiohttp.ClientHttpProxyError,
-            aiohttp.InvalidURL,
-        ) as error:
-            # The request never reached the provider.
+        except NotSent as error:
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
-        except (aiohttp.ClientError, TimeoutError) as error:
+        except (ProviderError, TimeoutError) as error:
             if self._awaits_cancellable_stream and is_disconnected(self._request):
                 await self._settle_cancelled(StreamState(), may_count=True)
             elif self._is_sent and self._has_stopped(error):
@@ -173,8 +167,9 @@ class Call:
                 reply = await self._upstream.send(
                     self._request, self._path, data, is_extra=self._is_probe, is_paid=True
                 )
+            del data  # A stream stays open for long.
             self._awaits_cancellable_stream = False
-            async with reply:
+            with closing(reply):
                 self._record = replace(self._record, status=reply.status)
                 if reply.status == 200:
                     self._body.accept()
@@ -191,30 +186,30 @@ class Call:
         """Returns whether an error shows that the provider no longer works on the call."""
         if isinstance(error, TimeoutError) and is_disconnected(self._request):
             return self._estimate.output.is_visible  # The job has chosen not to wait.
-        return not isinstance(error, aiohttp.ClientResponseError)  # Its headers were unreadable.
+        return not isinstance(error, MalformedHead)
 
     def _timeout(self) -> AbstractAsyncContextManager[None]:
         timeout_s = 0 if self._awaits_cancellable_stream else self._upstream.read_timeout_s
         return timeout_when_abandoned(self._request, timeout_s, self._estimate.output.silent_s)
 
-    async def _read(self, reply: aiohttp.ClientResponse) -> bytes:
+    async def _read(self, reply: Response) -> bytes:
         try:
-            async with nullcontext() if reply.content.is_eof() else self._timeout():
+            async with nullcontext() if reply.is_complete else self._timeout():
                 return await read_response(reply)
         finally:
             if reply.status < 300:
-                size_bytes = reply.content_length or reply.content.total_bytes
+                size_bytes = reply.content_length or reply.received_bytes
                 self._estimate.output.on_body(size_bytes, self._parsed.echoed_bytes)
 
     async def _on_response_complete(self) -> None:
         """Lets a meter take its last reading before the call is settled."""
 
-    async def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
+    async def _respond(self, reply: Response, body: bytes) -> web.Response:
         await self._on_response_complete()
         state = StreamState()
         if reply.status < 300 or b'"usage' in body:
             state = await read_body(self._api, self._parsed, body)
-        is_cut = not (is_framed(reply) or state.usage or self._parsed.is_media) and (
+        is_cut = not (reply.is_framed or state.usage or self._parsed.is_media) and (
             not body.rstrip().endswith((b"}", b"]"))
         )
         state.failed |= reply.status >= 300 or is_cut
@@ -228,7 +223,7 @@ class Call:
             raise Refusal("unreachable", f"{self._upstream.address} redirects to {location[:200]}")
         return relayed_response(reply, body, redactor)
 
-    async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
+    async def _stream(self, reply: Response) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
         client = self._client = self._open_client(reply)
         output, redactor = self._estimate.output, self._upstream.redactor
@@ -239,7 +234,7 @@ class Call:
         try:
             async with self._timeout():
                 await self._relay_events(reply, client, reader)
-        except (aiohttp.ClientError, TimeoutError) as error:
+        except (ProviderError, TimeoutError) as error:
             if canceller is not None and is_disconnected(self._request):
                 await self._settle_cancelled(reader.state, may_count=True)
             if self._has_stopped(error):
@@ -262,11 +257,20 @@ class Call:
         return client.response
 
     async def _relay_events(
-        self, reply: aiohttp.ClientResponse, client: ClientStream, reader: StreamReader
+        self, reply: Response, client: ClientStream, reader: StreamReader
     ) -> None:
+        def relay_text(data: bytes) -> bytes:
+            if not client.is_ready:
+                return data
+            forwarded, rest = reader.feed_text(data)
+            client.send(forwarded)
+            return rest
+
         await client.open()
-        async for chunk in reply.content.iter_any():
+        async for chunk in reply.chunks(relay_text):
             forwarded = await reader.feed(chunk)
+            if self._estimate.output.has_text:
+                reply.pace()
             if reader.state.complete:
                 await self._on_response_complete()
                 await self._settle_ended(reader.state)
@@ -279,26 +283,26 @@ class Call:
                 return
         await client.write(await reader.finish())
         await self._on_response_complete()
-        if is_framed(reply) and not (reader.state.finished or reader.state.failed):
+        if reply.is_framed and not (reader.state.finished or reader.state.failed):
             reader.state.error_kind = "incomplete"  # The request may have filtered its end out.
         await self._settle_ended(reader.state)
 
-    def _open_client(self, reply: aiohttp.ClientResponse) -> ClientStream:
+    def _open_client(self, reply: Response) -> ClientStream:
         headers = client_headers(reply, self._upstream.redactor)
         return ClientStream(self._request, web.StreamResponse(status=reply.status, headers=headers))
 
-    async def _relay_audio(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
+    async def _relay_audio(self, reply: Response) -> web.StreamResponse:
         """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
         await self._settle_ended(StreamState(finished=True))
         client = self._open_client(reply)
         try:
             await client.open()
             async with self._timeout():
-                async for chunk in reply.content.iter_any():
+                async for chunk in reply.chunks():
                     await client.write(self._upstream.redactor.body(chunk))
                     if is_disconnected(self._request):
                         break
-        except (aiohttp.ClientError, TimeoutError):
+        except (ProviderError, TimeoutError):
             client.abort()
         await client.close()
         return client.response

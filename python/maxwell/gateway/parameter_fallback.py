@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.large_requests import with_body
+from maxwell.gateway.large_requests import with_history
 from maxwell.gateway.token_limit_errors import TokenLimitError, token_limit_error
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class OutgoingBody:
 
     async def encode(self) -> bytes:
         """Returns the body with the current parameters."""
-        return self._request.form or await with_body(self._request, self._encode)
+        return self._request.form or await with_history(self._request, self._encode)
 
     def _encode(self, request: ModelRequest) -> bytes:
         body = request.body

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import UTC, date, datetime
-from functools import cache
+from functools import cache, lru_cache
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 NAME_LENGTH_MAX: Final = 200
+_CACHED_MODELS: Final = 256
 RELEASE_DATES: Final = {"0.4.1": date(2026, 12, 22)}
 """The package states no date. Other versions are dated by their installation."""
 _MOVED_ALIASES: Final = {
@@ -41,6 +42,11 @@ def find_prices(model: str, address: str, provider: str) -> Prices | None:
     """Looks up a model's prices by provider address, then provider name, then model name alone."""
     if len(model) > NAME_LENGTH_MAX:
         return None
+    return _find_prices(model, address, provider, price_source(datetime.now(UTC).date()))
+
+
+@lru_cache(_CACHED_MODELS)
+def _find_prices(model: str, address: str, provider: str, source: str) -> Prices | None:
     if _price_data()[0] == "0.4.1":
         model = _MOVED_ALIASES.get(model, model)
     vendor, _, name = model.partition("/")
@@ -52,7 +58,7 @@ def find_prices(model: str, address: str, provider: str) -> Prices | None:
             seller, found = get_snapshot().find_provider_model(reference, None, provider_id, url)
             return Prices(
                 found,
-                price_source(datetime.now(UTC).date()),
+                source,
                 search_microusd=SEARCH_MICROUSD.get(provider if provider == "azure" else seller.id),
                 seller=seller.id,
                 regional_factor=regional_factor(model, address),

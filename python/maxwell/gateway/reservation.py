@@ -12,7 +12,7 @@ import msgspec
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_list
-from maxwell.gateway.large_requests import with_body
+from maxwell.gateway.large_requests import with_body, with_history
 from maxwell.gateway.model_request import HIDDEN_TOKENS, likely_input_tokens, parse_request
 from maxwell.gateway.token_count_cache import prefix_digests
 from maxwell.records.energy_cost_pair import Amount
@@ -72,6 +72,7 @@ class Reserver:
 
     Attributes:
         at: the time used to look up prices, for both the reservation and the bill.
+        digest: the key under which to remember the call's input size; may be empty.
         delay_ns: how long the call has waited for funds.
     """
 
@@ -95,15 +96,10 @@ class Reserver:
         )
         self._input_tokens = parsed.input_tokens + self._stored_tokens
         self._is_counted = False
-        self._digests: list[tuple[str, int]] = []
+        self.digest = ""
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
         self.delay_ns = 0
-
-    @property
-    def digest(self) -> str:
-        """The key under which to remember the call's input size; may be empty."""
-        return self._digests[0][0] if self._digests else ""
 
     async def reserve(
         self, budget_client: BudgetClient, purse: int, record: CallRecord
@@ -114,8 +110,8 @@ class Reserver:
             Refusal: the budget cannot cover even the minimum output length.
         """
         if self._parsed.input_tokens > _COUNT_FROM_TOKENS:
-            digests = partial(prefix_digests, history_key=self._api.history_key)
-            self._digests = await with_body(self._parsed, digests)
+            digests = partial(prefix_digests, history_key=self._api.history_key, count=1)
+            self.digest = next((key for key, _ in await with_history(self._parsed, digests)), "")
         reason = ""
         takes_share = self._parsed.output_tokens is None and self._api.has_limit
         async for bound, shortest, mode, tier in self._offers():
@@ -244,7 +240,8 @@ class Reserver:
 
     async def _recall_input(self, *, is_bound: bool) -> int | None:
         """Adds the new messages, bounded or estimated, to an earlier turn's cached count."""
-        for digest, covered in self._digests:
+        digests = partial(prefix_digests, history_key=self._api.history_key)
+        for digest, covered in await with_history(self._parsed, digests) if self.digest else ():
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):
                     count = partial(self._tokens_after, covered, is_bound=is_bound)

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.gateway import aws_event_stream
+from maxwell.gateway.event_template import template_of
 from maxwell.gateway.job_limits import hold_bytes, release_bytes
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.offload import is_large, offload, offload_if_large
@@ -16,6 +18,7 @@ from maxwell.gateway.stream_parser import TooLong, UsageTracker, splitter_for
 from maxwell.gateway.token_count_cache import ENTRIES_MAX
 
 if TYPE_CHECKING:
+    from maxwell._native import EventTemplate
     from maxwell.gateway.key_redaction import KeyRedactor
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.output_estimate import OutputEstimate
@@ -48,7 +51,10 @@ async def read_body(api: ApiAdapter, parsed: ModelRequest, body: bytes) -> Strea
 
 
 class StreamReader:
-    """Follows a streamed response, and turns its chunks into the bytes for the client."""
+    """Follows a streamed response, and turns its chunks into the bytes for the client.
+
+    An event that differs from the one before only in its text is counted, but not decoded.
+    """
 
     def __init__(
         self,
@@ -64,6 +70,8 @@ class StreamReader:
         self._output = output
         self._redactor = redactor
         self._tracker = UsageTracker(api, hides=parsed.hides_usage)
+        self._template: EventTemplate | None = None
+        self._is_binary = content_type == aws_event_stream.CONTENT_TYPE
         output.on_stream()
 
     @property
@@ -71,15 +79,25 @@ class StreamReader:
         """The usage and the outcome so far."""
         return self._tracker.state
 
+    def feed_text(self, chunk: bytes) -> tuple[bytes, bytes]:
+        """Returns the bytes to forward for the events that need no decoding, and the rest."""
+        if self._template is None or not self._events.is_between_events:
+            return b"", chunk
+        size_bytes, text_bytes, forwarded = self._template.match_run(chunk)
+        if size_bytes:
+            self._output.add_similar(text_bytes)
+        return forwarded, chunk[size_bytes:]
+
     async def feed(self, chunk: bytes) -> bytes:
         """Returns the bytes to forward.
 
         Raises:
             TooLong: an event is too long, or the job has too much data buffered.
         """
+        text, chunk = self.feed_text(chunk)
         if not hold_bytes(len(chunk)):
             raise TooLong
-        forwarded: list[bytes] = []
+        forwarded = [text]
         for event in self._events.feed(chunk):
             forwarded.append(await self._process(event))
             release_bytes(len(event))
@@ -93,15 +111,26 @@ class StreamReader:
 
     async def _process(self, event: bytes) -> bytes:
         tracker, api, parsed = self._tracker, self._api, self._parsed
+        if self._template is not None:
+            size_bytes, text_bytes, forwarded = self._template.match_run(event)
+            if size_bytes == len(event) > 0:
+                self._output.add_similar(text_bytes)
+                return forwarded
+        self._template, tools = None, tracker.state.reply.tools
         if is_large(event):
             forwarded, tracker.state = await offload(
                 lambda: (tracker.process_event(event), _condense(api, parsed, tracker.state))
             )
         else:
             forwarded = tracker.process_event(event)
-        if not tracker.state.failed:
-            self._output.add(event)
-        return self._redactor.body(forwarded, is_error=tracker.state.failed)
+        state = tracker.state
+        text_bytes = 0 if state.failed else self._output.add(event)
+        redacted = self._redactor.body(forwarded, is_error=state.failed)
+        # Loop detection needs the text of a reply that the provider stores.
+        is_plain = not (state.complete or parsed.is_stored or self._is_binary)
+        if text_bytes and is_plain and state.reply.tools == tools and redacted == forwarded:
+            self._template = template_of(event, forwarded, text_bytes)
+        return redacted
 
 
 def _condense(api: ApiAdapter, parsed: ModelRequest, state: StreamState) -> StreamState:

@@ -38,6 +38,11 @@ class EventSplitter:
         self._buffer = bytearray()
         self._searched = 0
 
+    @property
+    def is_between_events(self) -> bool:
+        """Whether no part of an event is buffered."""
+        return not self._buffer
+
     def feed(self, data: bytes) -> list[bytes]:
         """Buffers data and returns the complete events.
 
@@ -68,6 +73,11 @@ class MessageSplitter:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+
+    @property
+    def is_between_events(self) -> bool:
+        """Whether no part of a message is buffered."""
+        return not self._buffer
 
     def feed(self, data: bytes) -> list[bytes]:
         """Buffers data and returns the complete messages.

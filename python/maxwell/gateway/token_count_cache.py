@@ -39,8 +39,10 @@ class TokenHistory:
         return self._sizes.pop(key, None)
 
 
-def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, int]]:
-    """Returns cache keys for a request's message list and its prefixes, longest first.
+def prefix_digests(
+    request: ModelRequest, history_key: str, count: int = _RECENT_MESSAGES + 1
+) -> list[tuple[str, int]]:
+    """Returns cache keys for a request's `count` longest message prefixes, longest first.
 
     Each key is paired with the number of messages in its prefix.
     """
@@ -54,10 +56,12 @@ def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, i
     }
     digest = sha256(msgspec.json.encode([request.model, settings]))
     found: list[tuple[str, int]] = []
-    older = max(0, len(messages) - _RECENT_MESSAGES - 1)
-    if older:
-        digest.update(msgspec.json.encode(messages[:older])[1:-1] + b",")
-    for covered, message in enumerate(messages[older:], older + 1):
-        digest.update(msgspec.json.encode(message) + b",")
+    hashed, total = 0, len(request.history or messages)
+    for covered in range(max(0, total - count) + 1, total + 1):
+        if request.history is None:
+            digest.update(b"," * bool(hashed) + msgspec.json.encode(messages[hashed:covered])[1:-1])
+        else:
+            digest.update(request.history.text_after(hashed, covered))
         found.append((digest.hexdigest(), covered))
+        hashed = covered
     return found[::-1]

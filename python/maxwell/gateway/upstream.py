@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import re
-from io import BytesIO
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlencode, urlsplit
 from weakref import WeakValueDictionary
 
-import aiohttp
 import msgspec
 from yarl import URL
 
 from maxwell.gateway import aws_signing
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.http_helpers import find_proxy, read_response, upstream_headers
 from maxwell.gateway.json_values import as_count, as_object, decode
 from maxwell.gateway.key_redaction import KeyRedactor
@@ -27,16 +27,18 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.billing_ipc import Provider
+    from maxwell.gateway.http_client.pool import UpstreamPool
+    from maxwell.gateway.http_client.response import Response
     from maxwell.gateway.model_rate_lookup import ModelRates, Tariff
-    from maxwell.gateway.upstream_pool import UpstreamPool
 
 _MODELS_MAX: Final = 1_000
 _COST_HOSTS: Final = ("openrouter.ai", "api.x.ai")
 _USUAL_OUTPUT_TOKENS_MIN: Final = 1_024
 _COUNT_TIMEOUT_S: Final = 30.0
 _COUNT_KEYS: Final = ("input_tokens", "totalTokens", "inputTokens")
-_INLINE_BYTES_MAX: Final = 1 << 20
-"""Larger bodies are written in pieces, so that they do not block the event loop."""
+_ERROR_BYTES_MAX: Final = 1 << 20
+_WAITING_FACTOR: Final = 6
+"""While its client waits, a paid call's provider may be silent for this many read timeouts."""
 _NEW_KEY: Final = ("max_completion_tokens",)
 _OLD_KEY: Final = ("max_tokens",)
 _REJECTS_OLD_KEY: Final = re.compile(r"(?:^|[/:])(?:o\d|gpt-(?:[5-9]|[12]\d))")
@@ -69,6 +71,14 @@ class ModelFacts(msgspec.Struct):
         return max(self.longest_output * 3 // 2, thinking_tokens + _USUAL_OUTPUT_TOKENS_MIN)
 
 
+class Learned(msgspec.Struct):
+    """What a provider's responses have shown. It moves with the job to another worker."""
+
+    facts: dict[str, ModelFacts] = {}
+    missing_paths: set[str] = set()
+    history: TokenHistory = msgspec.field(default_factory=TokenHistory)
+
+
 class Upstream:
     """Sends requests to one provider.
 
@@ -82,30 +92,41 @@ class Upstream:
         core_power_mw: the power of a busy core if the provider is a metered model server.
     """
 
-    def __init__(self, name: str, provider: Provider, pool: UpstreamPool, tariff: Tariff) -> None:
+    def __init__(
+        self,
+        name: str,
+        provider: Provider,
+        pool: UpstreamPool,
+        tariff: Tariff,
+        read_timeout_s: float,
+        learned: Learned | None = None,
+    ) -> None:
+        learned = learned or Learned()
         self._provider = provider
         self._proxy = find_proxy(provider.address)
         self._pool = pool
         self._tariff = tariff
-        self._facts: dict[str, ModelFacts] = {}
-        self._missing_paths: set[str] = set()
+        self._facts = learned.facts
+        self._missing_paths = learned.missing_paths
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._host = urlsplit(provider.address).netloc
         self.name = name
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
         self.stops_billing = False
-        self.read_timeout_s = pool.read_timeout_s
+        self.read_timeout_s = read_timeout_s
         self.redactor = KeyRedactor(provider)
-        self.history = TokenHistory()
+        self.history = learned.history
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
         self.reports_cost = name in {OPENROUTER, "xai"} or self._host in _COST_HOSTS
 
     def facts(self, model: str) -> ModelFacts:
         """Returns a model's mutable cache entry, creating it if needed."""
-        if model not in self._facts and len(self._facts) >= _MODELS_MAX:
-            del self._facts[next(iter(self._facts))]
-        return self._facts.setdefault(model, ModelFacts())
+        if (facts := self._facts.get(model)) is None:
+            if len(self._facts) >= _MODELS_MAX:
+                del self._facts[next(iter(self._facts))]
+            facts = self._facts[model] = ModelFacts()
+        return facts
 
     def lock(self, name: str) -> asyncio.Lock:
         """Returns the lock for one stored conversation, or for probing one Azure deployment."""
@@ -146,12 +167,12 @@ class Upstream:
         self,
         request: web.BaseRequest,
         path: str,
-        data: bytes | None,
+        data: bytes,
         *,
         is_extra: bool = False,
         is_paid: bool = False,
         is_unversioned: bool = False,
-    ) -> aiohttp.ClientResponse:
+    ) -> Response:
         """Sends `data` with the client's method, headers and query, and the real credentials.
 
         Args:
@@ -169,25 +190,23 @@ class Upstream:
             headers.popall("Idempotency-Key", None)
             dropped.add("alt")
         base = self.address.removesuffix("/v1") if is_unversioned else self.address
-        url: str | URL = base + path.removeprefix(self._provider.replaced_prefix)
+        url = base + path.removeprefix(self._provider.replaced_prefix)
         params = [(name, value) for name, value in request.query.items() if name not in dropped]
         if self.name == BEDROCK:
             address, region = aws_signing.destination(self._provider, request.headers)
             # The signature covers the URL exactly as it is sent.
             url = address + path + (f"?{urlencode(params, quote_via=quote)}" if params else "")
-            await aws_signing.authorize(
-                self._provider, region, request.method, url, headers, data or b""
+            await aws_signing.authorize(self._provider, region, request.method, url, headers, data)
+        try:
+            target = (
+                URL(url, encoded=True) if self.name == BEDROCK else URL(url).extend_query(params)
             )
-            url, params = URL(url, encoded=True), []
-        return await self._pool.session().request(
-            request.method,
-            url,
-            params=params,
-            data=BytesIO(data) if data and len(data) > _INLINE_BYTES_MAX else data,
-            headers=headers,
-            proxy=self._proxy,
-            allow_redirects=False,
-            timeout=self._pool.timeout(is_paid=is_paid),
+            proxy = URL(self._proxy) if self._proxy else None
+        except ValueError as error:
+            raise NotSent("the address or its proxy is not a valid URL") from error
+        timeout_s = self.read_timeout_s * (_WAITING_FACTOR if is_paid else 1)
+        return await self._pool.send(
+            request.method, target, headers, data, proxy=proxy, timeout_s=timeout_s
         )
 
     async def count_tokens(self, request: web.BaseRequest, path: str, body: bytes) -> int | None:
@@ -195,16 +214,14 @@ class Upstream:
         if path in self._missing_paths:
             return None
         try:
-            async with (
-                asyncio.timeout(_COUNT_TIMEOUT_S),
-                await self.send(request, path, body, is_extra=True) as response,
-            ):
-                data = await read_response(response)
-        except (aiohttp.ClientError, TimeoutError, Refusal):
+            async with asyncio.timeout(_COUNT_TIMEOUT_S):
+                with closing(await self.send(request, path, body, is_extra=True)) as response:
+                    data = await read_response(response)
+        except (ProviderError, TimeoutError, Refusal):
             return None
         # A 404 may only mean that this request names an unknown model or file.
         is_absent = response.status in {404, 405, 501} and not re.search(
-            rb"model|_id|\bid\b|file", data[:_INLINE_BYTES_MAX]
+            rb"model|_id|\bid\b|file", data[:_ERROR_BYTES_MAX]
         )
         if is_absent and len(self._missing_paths) < _MODELS_MAX:
             self._missing_paths.add(path)

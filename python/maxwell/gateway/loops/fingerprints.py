@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import string
 from typing import Final, NamedTuple
 
 SAMPLE_BYTES: Final = 2_048
@@ -20,6 +21,8 @@ _ID: Final = re.compile(
     r"(?<![0-9a-f])(?:[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|0x[0-9a-f]{12})(?![0-9a-f])",
     re.IGNORECASE | re.ASCII,
 )
+_HEX_TO_ZERO: Final = bytes.maketrans(string.hexdigits.encode(), b"0" * len(string.hexdigits))
+"""Every ID has twelve hexadecimal digits in a row, which is much faster to search for."""
 _NOISE_LABEL: Final = re.compile(
     r"(?:req(?:uest)?|trace|span|correlation|nonce)[ _-]?(?:id)?\W{1,6}\Z", re.IGNORECASE
 )
@@ -58,7 +61,8 @@ def of_action(text: str) -> Fingerprint:
 def of_result(text: str) -> Fingerprint:
     """Masks times, counts of attempts and the IDs of requests."""
     edges, middle = _split(text)
-    edges, id_count = _ID.subn(_mask_if_noise, edges)
+    may_have_id = b"0" * 12 in edges.encode(errors="replace").translate(_HEX_TO_ZERO)
+    edges, id_count = _ID.subn(_mask_if_noise, edges) if may_have_id else (edges, 0)
     edges = _mask_attempts(_TIME.sub("#", edges))
     similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
     return _fingerprint(edges, similar, middle)._replace(is_error=bool(_ERROR.match(text)))

@@ -5,9 +5,10 @@ Only the first message and the last two steps are read, however long the history
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.gateway.json_values import Json, as_list, as_object, as_objects, as_text
+from maxwell.gateway.json_values import Json, as_list, as_object, as_text
 from maxwell.gateway.loops.fingerprints import Fingerprint, of_action, of_result
 from maxwell.gateway.loops.messages import (
     action_text,
@@ -16,6 +17,11 @@ from maxwell.gateway.loops.messages import (
     tool_calls,
     tool_names,
 )
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.gateway.request_history import EncodedHistory
 
 _OPERATIONS: Final = frozenset({"chat", "generate_content"})
 _MESSAGES_MAX: Final = 256
@@ -66,17 +72,39 @@ class _Span(NamedTuple):
     result: str
 
 
-def latest_step(operation: str, body: Json) -> Step | None:
+class _History:
+    """A request's messages. Encoded ones are decoded when they are first read."""
+
+    def __init__(self, messages: list[object], encoded: EncodedHistory | None) -> None:
+        self._messages, self._encoded = messages, encoded
+        self._decoded: dict[int, Json] = {}
+        self.length = len(encoded or messages)
+
+    def message(self, index: int) -> Json:
+        if index not in self._decoded:
+            encoded = self._encoded
+            value = (
+                self._messages[index] if encoded is None else encoded.decode(index, index + 1)[0]
+            )
+            self._decoded[index] = (
+                {"content": value} if isinstance(value, str) else as_object(value)
+            )
+        return self._decoded[index]
+
+    def objects(self, start: int, end: int) -> Iterator[Json]:
+        return filter(None, map(self.message, range(start, min(end, self.length))))
+
+
+def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = None) -> Step | None:
     """Returns None for a request that is not part of a conversation."""
-    history = as_list(body.get("messages") or body.get("contents") or body.get("input"))
-    if operation not in _OPERATIONS or not history:
+    messages = as_list(body.get("messages") or body.get("contents") or body.get("input"))
+    if operation not in _OPERATIONS or not messages:
         return None
-    if isinstance(history[0], str):
-        history = as_list({"content": history[0]})
-    openings = [m for m in as_objects(history[:8]) if m.get("role") not in ("system", "developer")]
-    opening = _hash(content_text(openings[:1]))
+    history = _History(messages, encoded)
+    openings = (m for m in history.objects(0, 8) if m.get("role") not in ("system", "developer"))
+    opening = _hash(content_text(list(islice(openings, 1))))
     # A request may end with the start of the reply that it wants.
-    end = _run_start(history, len(history), from_model=True) or len(history)
+    end = _run_start(history, history.length, from_model=True) or history.length
     last = _span(history, end, opening)
     previous = _span(history, last.place.position, opening).place
     named = as_text(as_object(body.get("conversation")).get("id", body.get("conversation")))
@@ -95,20 +123,20 @@ def latest_step(operation: str, body: Json) -> Step | None:
     )
 
 
-def _span(history: list[object], end: int, opening: int) -> _Span:
+def _span(history: _History, end: int, opening: int) -> _Span:
     middle = _run_start(history, end, from_model=False)
     start = _run_start(history, middle, from_model=True)
-    action = as_objects(history[start:middle])
-    result = content_text(as_objects(history[middle:end]))
+    action = list(history.objects(start, middle))
+    result = content_text(list(history.objects(middle, end)))
     identifiers = [call.id for call in tool_calls(action)]
     identity = hash((_hash(action_text(action)), *identifiers)) if action else 0
     return _Span(Place(opening, start, identity, _hash(result)), action, result)
 
 
-def _run_start(history: list[object], end: int, *, from_model: bool) -> int:
+def _run_start(history: _History, end: int, *, from_model: bool) -> int:
     """Returns where the messages from one side that end at `end` begin."""
     start, lowest = end, max(0, end - _MESSAGES_MAX)
-    while start > lowest and is_from_model(as_object(history[start - 1])) == from_model:
+    while start > lowest and is_from_model(history.message(start - 1)) == from_model:
         start -= 1
     return start
 

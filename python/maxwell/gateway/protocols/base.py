@@ -10,7 +10,7 @@ import msgspec
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import TOKENS_MAX, Json, as_object, as_objects, as_text
 from maxwell.gateway.loops.replies import Reply
-from maxwell.gateway.model_request import UNBOUNDED_TOKENS, Attempt
+from maxwell.gateway.model_request import CACHE_WORDS, UNBOUNDED_TOKENS, Attempt
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,6 +31,7 @@ _FILES: Final = _AUDIO | {
     "container_upload", "document", "document_url", "file", "input_file", "input_video",
     "video_url",
 }  # fmt: skip
+_TOOL_LISTS: Final = frozenset({"additional_tools", "tool_search_output"})
 _CLIENT_TOOLS: Final = {
     # Type prefix: allowance for the definition that the provider adds to the prompt.
     "function": 0,
@@ -119,6 +120,8 @@ class ApiAdapter(ABC):
         has_limit: whether requests accept an output token limit.
         requires_limit: whether a request without one may be invalid.
         history_key: the body key of the message list that grows from turn to turn.
+        notable_words: `inspect` and `parse_request` learn nothing from a message that has none of
+            these words as a key or a string, so it is not decoded. Spaces separate them.
         counts_references: whether the result of `count_request` includes stored input.
         returns_audio: whether a response that is not an event stream is audio instead of JSON.
     """
@@ -127,6 +130,9 @@ class ApiAdapter(ABC):
     has_limit: ClassVar[bool] = False
     requires_limit: ClassVar[bool] = False
     history_key: ClassVar[str] = ""
+    notable_words: ClassVar[str] = " ".join(
+        [*CACHE_WORDS, *_IMAGES, *_FILES, *_TOOL_LISTS, "audio"]
+    )
     counts_references: ClassVar[bool] = True
     returns_audio: ClassVar[bool] = False
 
@@ -230,7 +236,7 @@ def inspect_content(request: ModelRequest, content: object) -> None:
             add_image(request, source.get("data") or as_object(url).get("url", url))
         elif is_file or is_stored_audio:
             request.input_tokens += UNBOUNDED_TOKENS
-        elif kind in {"additional_tools", "tool_search_output"}:
+        elif kind in _TOOL_LISTS:
             inspect_tools(request, block.get("tools"))
         if kind in _AUDIO and "input_audio_mtok" not in request.input_kinds:
             request.input_kinds += ("input_audio_mtok",)

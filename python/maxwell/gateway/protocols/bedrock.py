@@ -38,6 +38,7 @@ _NOVA_LIMIT: Final = "max_new_tokens"
 _OPTIMIZED: Final = "optimized"
 _DISCOUNTED_TIER: Final = "flex"
 _GUARDRAIL: Final = "a guardrail"
+_NOTABLE_WORDS: Final = f"{ApiAdapter.notable_words} cachePoint systemTool video"
 _PLAIN_COUNTS: Final = (
     ("inputTokenCount", "outputTokenCount"),
     ("prompt_token_count", "generation_token_count"),
@@ -86,6 +87,7 @@ class Converse(ApiAdapter):
 
     has_limit = True
     history_key = "messages"
+    notable_words = _NOTABLE_WORDS
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds. `maxTokens` includes thinking tokens."""
@@ -157,6 +159,7 @@ class Invoke(ApiAdapter):
 
     has_limit = requires_limit = True
     history_key = "messages"
+    notable_words = _NOTABLE_WORDS
 
     def __init__(self) -> None:
         self._messages = Messages()

@@ -38,6 +38,7 @@ class Generate(ApiAdapter):
     operation = "generate_content"
     has_limit = True
     history_key = "contents"
+    notable_words = f"{ApiAdapter.notable_words} inlineData inline_data fileData file_data"
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds. `maxOutputTokens` includes thinking tokens."""

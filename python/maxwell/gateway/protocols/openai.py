@@ -180,6 +180,7 @@ class Responses(ApiAdapter):
 
     has_limit = True
     history_key = "input"
+    notable_words = f"{ApiAdapter.notable_words} id reasoning"
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds and collects its references to stored input."""

@@ -30,11 +30,11 @@ from maxwell.records.model_bill import REGISTERED_PROVIDER
 if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import ServedTransformer, Setup
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.http_client.pool import UpstreamPool
     from maxwell.gateway.json_values import Json
     from maxwell.gateway.loops.conversations import Conversations
     from maxwell.gateway.model_rate_lookup import Tariff
     from maxwell.gateway.routes import Route
-    from maxwell.gateway.upstream_pool import UpstreamPool
 
 _MODELS_PATH: Final = re.compile(r"(?:/v1)?/models(?:/(?P<name>.+))?")
 _LIST_TIMEOUT_S: Final = 5.0
@@ -75,7 +75,9 @@ class TransformerService:
         self._openai = openai
         self._conversations = conversations
         provider = Provider("", {}, ready=True, core_power_mw=setup.core_power_mw)
-        self._upstream = _RegisteredModels(REGISTERED_PROVIDER, provider, upstream_pool, tariff)
+        self._upstream = _RegisteredModels(
+            REGISTERED_PROVIDER, provider, upstream_pool, tariff, setup.read_timeout_s
+        )
         self._pool = WorkerPool()
 
     async def describe(self, request: web.BaseRequest, route: Route) -> web.Response | None:

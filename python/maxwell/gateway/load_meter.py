@@ -1,0 +1,38 @@
+"""Measures the share of time for which a worker's event loop has work."""
+
+from __future__ import annotations
+
+import selectors
+import time
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+WINDOW_S: Final = 1.0
+
+
+class LoadMeter(selectors.EpollSelector):
+    """An event loop's selector. Waiting for a core counts as work, because it delays calls too.
+
+    It has no timer, so an idle worker reports nothing.
+
+    Attributes:
+        on_window: gets the percentage of each window, which lasts at least `WINDOW_S`.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.on_window: Callable[[int], None] = lambda _: None
+        self._opened_at = self._woken_at = time.monotonic()
+        self._busy_s = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        now = time.monotonic()
+        self._busy_s += now - self._woken_at
+        if (window_s := now - self._opened_at) >= WINDOW_S:
+            self.on_window(round(100 * self._busy_s / window_s))
+            self._opened_at, self._busy_s = now, 0.0
+        ready = super().select(timeout)
+        self._woken_at = now if timeout == 0 else time.monotonic()
+        return ready

@@ -1,0 +1,289 @@
+"""The gateway's HTTP client, against scripted servers and proxies on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import random
+import socket
+import ssl
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+
+import pytest
+from multidict import CIMultiDict
+from yarl import URL
+
+from maxwell.gateway.connections import DescriptorPool
+from maxwell.gateway.http_client import pacing
+from maxwell.gateway.http_client.errors import MalformedHead, NotSent, ProviderError
+from maxwell.gateway.http_client.pool import UpstreamPool
+from support.certificates import server_tls_context
+from support.program import HANG_S
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+ZIPPED = gzip.compress(b"ok")
+
+
+class Rig:
+    def __init__(self, stack, server_tls, authority):
+        self.stack, self.requests, self.writers = stack, [], []
+        self.server_tls = server_tls
+        self.trusted = ssl.create_default_context(cafile=authority)
+        self.descriptors = DescriptorPool()
+        poller = stack.enter_context(closing(pacing.StreamPoller()))
+        pool = UpstreamPool(lambda: self.trusted, self.descriptors, poller)
+        self.pool = stack.enter_context(closing(pool))
+
+    async def listen(self, handle, scheme="http"):
+        async def serve(reader, writer):
+            self.writers.append(writer)
+            with suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+                await handle(reader, writer)
+            writer.transport.abort()
+
+        tls = self.server_tls if scheme == "https" else None
+        server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
+        self.stack.callback(server.close)
+        return URL(f"{scheme}://localhost:{server.sockets[0].getsockname()[1]}/v1?a=b c")
+
+    async def provider(self, *replies, scheme="http"):
+        """Sends each reply's pieces in turn. None closes the connection."""
+        script = iter(replies)
+
+        async def handle(reader, writer):
+            while True:
+                head = await reader.readuntil(b"\r\n\r\n")
+                size = head.partition(b"Content-Length: ")[2].partition(b"\r")[0]
+                self.requests.append((head, await reader.readexactly(int(size or 0))))
+                for piece in next(script):
+                    if piece is None:
+                        writer.close()
+                        await writer.wait_closed()
+                        return
+                    writer.write(piece)
+                    await writer.drain()
+                    await asyncio.sleep(0)
+
+        return await self.listen(handle, scheme)
+
+    async def send(
+        self, url, body=b"{}", *, method="POST", proxy=None, timeout_s=HANG_S, **headers
+    ):
+        options = {"proxy": proxy, "timeout_s": timeout_s}
+        return await self.pool.send(method, url, CIMultiDict(headers), body, **options)
+
+    async def fetch(self, *arguments, **options):
+        with closing(await self.send(*arguments, **options)) as response:
+            return b"".join([chunk async for chunk in response.chunks()])
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("tls")
+    server_tls = server_tls_context(directory, "localhost")
+
+    @asynccontextmanager
+    async def opened():
+        async with AsyncExitStack() as stack:
+            yield Rig(stack, server_tls, directory / "own.pem")
+
+    def run(scenario):
+        async def main():
+            async with opened() as one, asyncio.timeout(HANG_S):
+                await scenario(one)
+
+        asyncio.run(main())
+
+    return run
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_large_bodies_pass_both_ways_on_one_connection(rig, scheme):
+    body = random.Random(0).randbytes(3_000_000)
+    reply = [b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(body), body]
+
+    @rig
+    async def _(r):
+        url = await r.provider(reply, [OK], scheme=scheme)
+        assert (await r.fetch(url, body), await r.fetch(url)) == (body, b"ok")
+        assert [sent for _, sent in r.requests] == [body, b"{}"]
+        assert r.requests[0][0].startswith(b"POST /v1?a=b+c HTTP/1.1\r\nHost: localhost:")
+        assert len(r.writers) == 1
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        b"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + OK,
+        b"HTTP/1.0 200 OK\r\n\r\nok",
+        b"HTTP/1.1 200 OK\nContent-Length: 2\n\nok",
+        CHUNKED + b"1;x=y\r\no\r\n1\r\nk\r\n0\r\nTrailer: t\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n" + ZIPPED,
+        OK + OK,
+    ],
+)
+def test_every_framing_gives_the_body_however_it_is_split(rig, reply):
+    @rig
+    async def _(r):
+        for size in (1, 7, len(reply)):
+            pieces = [reply[start : start + size] for start in range(0, len(reply), size)]
+            assert await r.fetch(await r.provider([*pieces, None])) == b"ok"
+
+
+@pytest.mark.parametrize(
+    ("reply", "kind"),
+    [
+        (b"", ProviderError),
+        (OK[:-1], ProviderError),
+        (CHUNKED + b"2\r\nok\r\n", ProviderError),
+        (CHUNKED + b"zz\r\n", ProviderError),
+        (b"SSH-2.0\r\n", MalformedHead),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 300_000, MalformedHead),
+    ],
+    ids=range(6),
+)
+def test_broken_response_is_an_error_and_is_not_requested_again(rig, reply, kind):
+    @rig
+    async def _(r):
+        url = await r.provider([OK], [reply, None], [OK])
+        await r.fetch(url)
+        with pytest.raises(ProviderError) as caught:
+            await r.fetch(url)
+        assert (type(caught.value), len(r.requests)) == (kind, 2)
+
+
+def test_damaged_responses_raise_only_provider_errors(rig):
+    rng, whole = random.Random(1), CHUNKED + b"2\r\nok\r\n0\r\n\r\n"
+
+    @rig
+    async def _(r):
+        outcomes = set()
+        for _ in range(150):
+            at = rng.randrange(len(whole))
+            reply = whole[:at] + rng.randbytes(rng.randrange(3)) + whole[at + rng.randrange(3) :]
+            try:
+                outcomes.add(type(await r.fetch(await r.provider([reply, None]))))
+            except ProviderError as error:
+                outcomes.add(type(error))
+        assert outcomes == {bytes, ProviderError, MalformedHead}
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_request_that_crosses_the_providers_close_is_sent_on_a_new_connection(rig, scheme):
+    @rig
+    async def _(r):
+        url = await r.provider([OK], [OK], scheme=scheme)
+        await r.fetch(url)
+        # The event loop gets no chance to notice the close before the next request.
+        r.writers[0].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+        assert await r.fetch(url, b"second") == b"ok"
+        assert len(r.writers) == 2
+
+
+def test_response_that_comes_before_the_whole_request_is_read(rig):
+    async def refuse(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
+        await asyncio.Event().wait()
+
+    @rig
+    async def _(r):
+        url = await r.listen(refuse)
+        for _ in range(2):
+            with closing(await r.send(url, bytes(30_000_000))) as response:
+                assert response.status == 413
+        assert len(r.writers) == 2
+
+
+def test_head_response_has_no_body_and_silence_times_out(rig):
+    @rig
+    async def _(r):
+        assert await r.fetch(await r.provider([OK[:-2]]), b"", method="HEAD") == b""
+        with pytest.raises(TimeoutError):
+            await r.fetch(await r.provider([CHUNKED]), timeout_s=0.01)
+
+
+def test_nothing_is_sent_to_an_unverified_server_or_with_a_broken_header(rig):
+    @rig
+    async def _(r):
+        url = await r.provider([OK], scheme="https")
+        with pytest.raises(NotSent, match="line break"):
+            await r.fetch(url, Authorization="key\r\nX: y")
+        with pytest.raises(NotSent, match="mismatch"):
+            await r.fetch(url.with_host("127.0.0.1"))
+        r.trusted = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        with pytest.raises(NotSent, match="certificate verify failed"):
+            await r.fetch(url)
+        assert r.requests == []
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_https_is_tunnelled_through_a_proxy(rig, scheme):
+    async def copy(reader, writer):
+        while data := await reader.read(65_536):
+            writer.write(data)
+
+    async def tunnel(reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        if b"Proxy-Authorization: Basic dTpwQHNz\r\n" not in head:
+            writer.write(b"HTTP/1.1 407 Denied\r\n\r\n")
+            await reader.read()
+            return
+        port = int(head.split()[1].partition(b":")[2])
+        from_provider, to_provider = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"HTTP/1.1 200 Connected\r\n\r\n")
+        with closing(to_provider):
+            await asyncio.gather(copy(reader, to_provider), copy(from_provider, writer))
+
+    @rig
+    async def _(r):
+        url, proxy = await r.provider([OK], scheme="https"), await r.listen(tunnel, scheme)
+        with pytest.raises(NotSent, match="407 Denied"):
+            await r.fetch(url, proxy=proxy)
+        body = bytes(100_000)
+        assert await r.fetch(url, body, proxy=proxy.with_user("u").with_password("p@ss")) == b"ok"
+        ((head, sent),) = r.requests
+        assert (b"Proxy" in head, sent) == (False, body)
+
+
+def test_unread_stream_is_not_buffered_without_limit(rig):
+    @rig
+    async def _(r):
+        piece = b"10000\r\n%b\r\n" % bytes(0x10000)
+        url = await r.provider([CHUNKED, *[piece] * 400, b"0\r\n\r\n"])
+        with closing(await r.send(url)) as response:
+            while not r.writers[0].transport.get_write_buffer_size():  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            assert response.received_bytes < 300_000
+            assert sum([len(chunk) async for chunk in response.chunks()]) == 400 * 0x10000
+
+
+def test_many_paced_streams_keep_their_order(rig):
+    pieces = [b"2\r\n%02d\r\n" % number for number in range(100)]
+
+    async def read(r, url):
+        received = []
+
+        def shortcut(data):
+            if b"7" in data:
+                return data
+            received.append(data)
+            return b""
+
+        with closing(await r.send(url)) as response:
+            response.pace()
+            async for chunk in response.chunks(shortcut):
+                await asyncio.sleep(0)
+                received.append(chunk)
+        return b"".join(received)
+
+    @rig
+    async def _(r):
+        free = r.descriptors.free
+        url = await r.provider(*[[CHUNKED, *pieces, b"0\r\n\r\n"]] * 20)
+        bodies = await asyncio.gather(*(read(r, url) for _ in range(20)))
+        assert set(bodies) == {b"".join(piece[3:5] for piece in pieces)}
+        assert r.descriptors.free == free - 20
+        r.pool.close()
+        assert r.descriptors.free == free
