@@ -25,6 +25,9 @@ from maxwell.records.ledger_types import Credits
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")
 COUNTS = (
+    "workers",
+    "requests",
+    "saturated",
     "cells",
     "processes",
     "warnings",

@@ -20,6 +20,7 @@ from maxwell.api.abridged_text import (
 )
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_causes import Cause, cause_of_old_record
+from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.model_bill import ModelBill
@@ -412,6 +413,7 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     scheduler_ejections: int = 0
     """How often Linux has ejected the kernel scheduler since the daemon started."""
     gpus: tuple[Gpu, ...] = ()
+    gateway: GatewayLoad = GatewayLoad()
 
     @property
     def usable_gpus(self) -> int:

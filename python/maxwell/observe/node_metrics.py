@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
     from maxwell.api.models import Process
+    from maxwell.records.gateway_load import GatewayLoad
     from maxwell.util.prometheus import Kind
 
 T = TypeVar("T")
@@ -114,6 +115,7 @@ def metrics_text(snapshot: MetricsSnapshot) -> str:
         *_node_metrics(snapshot),
         *_credit_metrics(snapshot),
         *_process_metrics(snapshot),
+        *_gateway_metrics(snapshot.node.gateway),
         *_store_metrics(snapshot.commits),
     ]
     return "\n".join(lines) + "\n"
@@ -284,6 +286,33 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
             _PROCESS,
             lambda process: {"process": unqualified_name(process.name), "account": process.account},
         ),
+    ]
+
+
+def _gateway_metrics(load: GatewayLoad) -> list[str]:
+    gauges = {
+        "workers": ("Number of processes that forward model calls", str(load.workers)),
+        "busy_ratio": (
+            "Share of the last second for which the busiest gateway worker had work",
+            f"{load.busy_percent / 100:.2f}",
+        ),
+        "waiting_requests": (
+            "Number of requests that wait for a gateway worker",
+            str(load.waiting_requests),
+        ),
+        "wait_seconds": (
+            "Longest wait of a request for a gateway worker in the last second",
+            _milli(load.longest_wait_ms),
+        ),
+        "saturated": (
+            "Whether the gateway is the bottleneck and delays model calls",
+            str(int(load.is_saturated)),
+        ),
+    }
+    return [
+        line
+        for name, (text, value) in gauges.items()
+        for line in _single_metric(f"gateway_{name}", "gauge", text, value)
     ]
 
 

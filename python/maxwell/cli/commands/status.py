@@ -15,6 +15,7 @@ from maxwell.cli.options.output_flags import common_options
 from maxwell.units import PPM, format_energy, format_power
 
 if TYPE_CHECKING:
+    from maxwell.records.gateway_load import GatewayLoad
     from maxwell.records.heat_view import HeatView
 
 
@@ -31,6 +32,18 @@ def _describe_heat(heat: HeatView) -> str:
             f"{heat.proposed_cap_ppm / PPM:.0%} of the power cap"
         )
     return text if heat.warning is None else f"{text}; {heat.warning}"
+
+
+def _describe_gateway(load: GatewayLoad) -> str:
+    text = f"{load.workers} of at most {load.workers_max} workers, {load.busy_percent}% busy"
+    if not load.is_saturated:
+        return text
+    text += "; the gateway is the bottleneck and delays model calls"
+    if load.longest_wait_ms:
+        text += f" ({load.waiting_requests:,} waiting, for up to {load.longest_wait_ms:,} ms)"
+    if load.workers >= load.workers_max:
+        text += "; run fewer jobs at once, or add cores or nodes"
+    return text
 
 
 @click.command()
@@ -58,6 +71,8 @@ def command(*, json: bool, node: str | None) -> int:
         "energy": f"{format_energy(status.energy_uj)} ({status.provenance})",
         "processes": f"{status.processes:,} active, {status.ended:,} exited",
     }
+    if status.gateway.workers:
+        rows["gateway"] = _describe_gateway(status.gateway)
     if status.heat is not None:
         rows["heat"] = _describe_heat(status.heat)
     for number, card in enumerate(status.gpus):

@@ -53,6 +53,7 @@ from maxwell.errors import (
 )
 from maxwell.grants.job_names import unqualified_name
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
 from maxwell.version import __version__
@@ -741,7 +742,7 @@ class RequestDispatcher:
 
     def _node(self) -> api.Node:
         engine = self._engine
-        credits = engine.economy.totals({})
+        credits, calls = engine.economy.totals({}), engine.model_calls
         return api.Node(
             version=__version__,
             started_at=self._started_at,
@@ -763,6 +764,7 @@ class RequestDispatcher:
             scheduler=engine.cell_pool.active_scheduler,
             scheduler_ejection=engine.cell_pool.ejection_reason,
             scheduler_ejections=engine.cell_pool.ejection_count,
+            gateway=GatewayLoad() if calls is None else calls.gateway_process.workers.load(),
             gpus=tuple(
                 api.Gpu(uuid=card.uuid, name=card.name, state=state, reason=reason)
                 for card, state, reason in (() if engine.gpus is None else engine.gpus.states())
