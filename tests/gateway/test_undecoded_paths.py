@@ -118,6 +118,19 @@ def test_damaged_requests_are_refused_or_never_bounded_lower():
     assert 300 < accepted < 2_700
 
 
+def test_long_strings_end_where_the_decoder_ends_them():
+    rng, valid = random.Random(4), 0
+    common, rare = [b"abc", b"d", b"\\n", b'\\"'], [b"\\\\", b"\\u00e9", b"\\", b'"', b"\n", b'","']
+    for _ in range(3_000):
+        text = b"".join(rng.choices(common + rare, [60] * 4 + [1] * 6, k=rng.randrange(150)))
+        fast, slow = parsed_both_ways(CHAT, b'{"model": "m", "messages": ["%b", 1]}' % text)
+        assert (fast and bounds(fast)) == (slow and bounds(slow)), text
+        if slow is not None:
+            assert len(fast.history) == len(slow.body["messages"])
+            valid += 1
+    assert 1_000 < valid < 2_500
+
+
 @pytest.mark.parametrize(
     "rest",
     [

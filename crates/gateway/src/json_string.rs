@@ -1,5 +1,6 @@
 //! Finds the end of a JSON string, and validates its escapes.
 
+const BLOCK_BYTES: usize = 32;
 const ONES: u64 = u64::from_le_bytes([1; 8]);
 const HIGH_BITS: u64 = ONES * 0x80;
 
@@ -14,7 +15,13 @@ pub(crate) struct JsonString {
 /// Scans the string whose content begins at `at`. It does not validate UTF-8.
 pub(crate) fn scan(data: &[u8], mut at: usize) -> Option<JsonString> {
     let mut excess_bytes = 0;
+    // Most strings are short, and a block that has failed would fail again.
+    let mut next_block = at + BLOCK_BYTES / 2;
     loop {
+        if at >= next_block {
+            at = skip_plain_blocks(data, at);
+            next_block = at + BLOCK_BYTES;
+        }
         at = next_special(data, at)?;
         match (data[at], data.get(at + 1)) {
             (b'"', _) => return Some(JsonString { end: at, excess_bytes }),
@@ -31,6 +38,25 @@ pub(crate) fn scan(data: &[u8], mut at: usize) -> Option<JsonString> {
             _ => return None,
         }
     }
+}
+
+/// Skips blocks with only the commonest escapes, which would each cost a mispredicted branch.
+fn skip_plain_blocks(data: &[u8], mut at: usize) -> usize {
+    while let Some(block) = data.get(at..).and_then(<[u8]>::first_chunk::<{ BLOCK_BYTES + 1 }>) {
+        // Without short circuits, the compiler turns this loop into vector instructions.
+        let mut is_special = block[0] == b'"';
+        for index in 0..BLOCK_BYTES {
+            let (byte, next) = (block[index], block[index + 1]);
+            let (is_escape, is_quote) = (byte == b'\\', next == b'"');
+            let is_common = is_quote | (next == b'n') | (next == b't');
+            is_special |= (byte < 0x20) | (is_escape & !is_common) | (!is_escape & is_quote);
+        }
+        if is_special {
+            break;
+        }
+        at += BLOCK_BYTES + usize::from(block[BLOCK_BYTES - 1] == b'\\');
+    }
+    at
 }
 
 /// Returns the position of the next quote, backslash or control character.

@@ -79,8 +79,8 @@ async def parse_body(
 
 async def with_body(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
     """Calls `work` with a request whose `body` is complete; see `offload` for its restrictions."""
-    if (history := request.history) is not None:
-        body = request.body | {history.key: history.decode(0, len(history))}
+    if request.history is not None:
+        body = msgspec.json.decode(msgspec.json.encode(request.body))
         request = replace(request, body=body, history=None)
     return await with_history(request, work)
 

@@ -61,7 +61,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
 
     Attributes:
         body: the JSON to forward. If `packed` is set, it has only the keys in `added`.
-        history: the messages. If it is set, `body` has only those decoded that affect the bounds.
+        history: the messages. If it is set, most of them and the tools are `msgspec.Raw` in `body`.
         packed: the rest of a large request's body, encoded.
         model: the requested model or deployment.
         input_tokens: an upper bound on the input, excluding `references`.
@@ -182,6 +182,9 @@ def parse_request(
             if f'"ttl":"{ttl}"'.encode() in text:
                 request.input_kinds += (f"cache_write_{ttl}_mtok",)
     api.inspect(request)
+    if history is not None and request.search is None and "tools" in request.body:
+        # They take three times the memory as objects, and nothing changes them any more.
+        request.body["tools"] = history.encoded(request.body["tools"])
     request.has_unstreamed_output |= bool(request.attempts)
     if len(request.attempts) > _ATTEMPTS_MAX:
         raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")

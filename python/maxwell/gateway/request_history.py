@@ -25,13 +25,14 @@ class EncodedHistory:
         complexity: the cost of decoding the whole request.
     """
 
-    __slots__ = ("_bounds", "_data", "_runs", "_undecoded_bytes", "complexity", "key")
+    __slots__ = ("_bounds", "_data", "_request", "_runs", "_undecoded_bytes", "complexity", "key")
 
     def __init__(
         self, data: bytes, key: str, outline: tuple[bytes, list[tuple[int, bool]], int, int]
     ) -> None:
         bounds, self._runs, self._undecoded_bytes, self.complexity = outline
-        self._data, self._bounds = memoryview(data), memoryview(bounds).cast("I")
+        self._request, self._data = data, memoryview(data)
+        self._bounds = memoryview(bounds).cast("I")
         self.key: Final = key
 
     @classmethod
@@ -53,9 +54,17 @@ class EncodedHistory:
         """Returns what extends the text of the first `start` messages to the first `end`."""
         return self._data[self._bounds[max(0, 2 * start - 1)] : self._bounds[2 * end - 1]]
 
-    def decode(self, start: int, end: int) -> list[object]:
-        """Returns a range of messages."""
-        return msgspec.json.decode(b"[%b]" % self.text(start, end)) if start < end else []
+    def message(self, index: int) -> object:
+        """Decodes one message."""
+        return msgspec.json.decode(self.text(index, index + 1))
+
+    def encoded(self, value: object) -> msgspec.Raw:
+        """Encodes another part of the request, in the request's own memory if it is the same."""
+        text = msgspec.json.encode(value)
+        for start, end in ((0, self._bounds[0]), (self._bounds[-1], len(self._request))):
+            if (found := self._request.find(text, start, end)) >= 0:
+                return msgspec.Raw(self._data[found : found + len(text)])
+        return msgspec.Raw(text)
 
     def decode_request(self) -> tuple[Json, bytes, int]:
         """Returns the body, its decoded part as compact JSON, and the compact size of the rest.

@@ -83,9 +83,7 @@ class _History:
     def message(self, index: int) -> Json:
         if index not in self._decoded:
             encoded = self._encoded
-            value = (
-                self._messages[index] if encoded is None else encoded.decode(index, index + 1)[0]
-            )
+            value = self._messages[index] if encoded is None else encoded.message(index)
             self._decoded[index] = (
                 {"content": value} if isinstance(value, str) else as_object(value)
             )
