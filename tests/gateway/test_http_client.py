@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import os
 import random
 import socket
 import ssl
@@ -16,7 +17,7 @@ from yarl import URL
 from maxwell.gateway.connections import DescriptorPool
 from maxwell.gateway.http_client import pacing
 from maxwell.gateway.http_client.errors import MalformedHead, NotSent, ProviderError
-from maxwell.gateway.http_client.pool import UpstreamPool
+from maxwell.gateway.http_client.pool import IdleLimits, UpstreamPool
 from support.certificates import server_tls_context
 from support.program import HANG_S
 
@@ -32,7 +33,7 @@ class Rig:
         self.trusted = ssl.create_default_context(cafile=authority)
         self.descriptors = DescriptorPool()
         poller = stack.enter_context(closing(pacing.StreamPoller()))
-        pool = UpstreamPool(lambda: self.trusted, self.descriptors, poller)
+        pool = UpstreamPool(lambda: self.trusted, self.descriptors, poller, IdleLimits())
         self.pool = stack.enter_context(closing(pool))
 
     async def listen(self, handle, scheme="http"):
@@ -140,8 +141,10 @@ def test_every_framing_gives_the_body_however_it_is_split(rig, reply):
         (CHUNKED + b"zz\r\n", ProviderError),
         (b"SSH-2.0\r\n", MalformedHead),
         (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 300_000, MalformedHead),
+        (b"HTTP/1.1 200 OK\r\nContent-Encoding: br\r\n\r\nok", MalformedHead),
+        (b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n" + ZIPPED[:-1], ProviderError),
     ],
-    ids=range(6),
+    ids=range(8),
 )
 def test_broken_response_is_an_error_and_is_not_requested_again(rig, reply, kind):
     @rig
@@ -179,6 +182,28 @@ def test_request_that_crosses_the_providers_close_is_sent_on_a_new_connection(ri
         r.writers[0].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
         assert await r.fetch(url, b"second") == b"ok"
         assert len(r.writers) == 2
+
+
+def test_connections_are_dropped_before_the_server_would_close_them():
+    limits, origin = IdleLimits(), ("https", "a", 443, None)
+    assert [limits.limit_s(origin, header) for header in ("", "timeout=15, max=9")] == [55, 14]
+    assert limits.limit_s(("https", "a", 443, URL("http://proxy")), "") == 4
+    limits.on_closed(origin, 10)
+    assert (limits.limit_s(origin, ""), limits.limit_s(("https", "b", 443, None), "")) == (9, 55)
+    limits.on_closed(origin, 0)
+    assert limits.limit_s(origin, "") == 4
+
+
+def test_response_before_a_corrupt_record_is_kept(rig):
+    async def corrupt(reader, writer):
+        await reader.readuntil(b"{}")
+        writer.write(OK)
+        os.write(writer.get_extra_info("socket").fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
+        await reader.read()
+
+    @rig
+    async def _(r):
+        assert await r.fetch(await r.listen(corrupt, "https")) == b"ok"
 
 
 def test_response_that_comes_before_the_whole_request_is_read(rig):

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import signal
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -80,15 +81,15 @@ def test_two_workers_carry_separate_jobs_and_a_crash_ends_only_its_calls(provide
         (moved, staying), connections = started(engine, 2)
         assert pool.load().workers == 1
         reports.split(engine)
-        engine.until(lambda: pool.pid_of(moved.number) == pool.serving[1].pid)
-        assert pool.pid_of(staying.number) == pool.serving[0].pid
+        engine.until(lambda: pool._homes.get(moved.number) is pool.serving[1])
+        assert pool._homes[staying.number].pid == pool.serving[0].pid
         assert (pool.load().workers, pool.load().is_saturated) == (2, True)
         # Each connection serves either job, whichever worker has accepted it.
         for connection in (*connections, engine.connect()):
             assert [engine.call(job, connection) for job in (moved, staying)] == [200, 200]
         lost, waiting = engine.hold(moved), engine.hold(staying)
         reserved = moved.purse.reserved.cost_microusd
-        os.kill(pool.pid_of(moved.number), signal.SIGKILL)
+        os.kill(pool._homes[moved.number].pid, signal.SIGKILL)
         engine.until(lambda: not moved.in_flight)
         with pytest.raises(ConnectionError):
             lost.getresponse()
@@ -142,6 +143,29 @@ def test_every_worker_forgets_a_job_that_has_ended(provider, reports):
         assert {engine.post(late.key).status_code for _ in range(4)} == {200}
 
 
+def test_worker_that_starts_while_a_job_ends_does_not_wait_for_that_job(provider, reports):
+    with running(ThreadProcess(reports), provider) as engine:
+        pool = engine.process.workers
+        (ending, *_), _ = started(engine, 3)
+        ending.stop()
+        reports.split(engine)
+        ending.close()
+        pool.serving[0].control._socket.shutdown(socket.SHUT_RDWR)
+        engine.until(lambda: pool.load().workers == 1)
+        assert engine.post(ending.key).status_code == 401
+
+
+def test_unread_body_does_not_keep_a_job_from_moving(provider, reports):
+    with running(ThreadProcess(reports), provider) as engine:
+        (job, _), (connection, _) = started(engine, 2)
+        headers = {"x-api-key": job.key, "content-encoding": "br", "content-length": "2"}
+        connection.request("POST", CHAT, None, headers)
+        with engine.run(connection.getresponse) as response:
+            assert (response.status, response.will_close) == (400, True)
+        reports.split(engine)
+        engine.until(lambda: engine.process.workers.serving[1].load.job_count)
+
+
 def test_pipelined_requests_are_answered_in_order(provider):
     with running(ThreadProcess(), provider) as engine:
         job, body = engine.job(), json.dumps(BODY)
@@ -176,6 +200,12 @@ def worker(percent, jobs=(), now=0):
 def test_saturated_worker_sheds_jobs_or_gets_help(percents, job_count, expected):
     workers = [worker(percent, range(job_count)) for percent in percents]
     assert WorkerScaling(3).decide(workers, workers[0], 0) == expected
+
+
+def test_job_that_never_pauses_gets_its_worker_to_itself():
+    busy, spare = worker(100, range(2)), worker(0)
+    busy.load.leaving.add(0)
+    assert WorkerScaling(2).decide([busy, spare], busy, 0) == Change(releases=[1])
 
 
 def test_old_reports_and_idle_jobs_add_no_worker():

@@ -149,8 +149,9 @@ class Connection(web.RequestHandler):
         aiohttp would keep it until the connection's next request.
         """
         self._response = response
-        # The next byte starts a request, unless a body is unread or requests are pipelined.
-        if request.content.is_eof() and not self._messages:
+        if not request.content.is_eof():
+            response.force_close()
+        elif not self._messages:  # Unless requests are pipelined, the next byte starts one.
             self._unrouted = b""
 
     def _end_request(self, _: object) -> None:

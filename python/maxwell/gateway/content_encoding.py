@@ -1,4 +1,4 @@
-"""Decompresses request bodies in small pieces, so that the caller can bound the expanded size."""
+"""Decompresses bodies in small pieces, so that the caller can bound the expanded size."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _ZLIB_METHOD: Final = 8
 
 
 class BodyDecoder:
-    """Decodes one request body.
+    """Decodes one body. Its errors are worded for a request.
 
     Args:
         encoding: the `Content-Encoding` header.

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
 _SYNC_INTERVAL_S: Final = 0.01
 """Limits how often requests with invalid keys can wake the engine."""
-_QUEUED_CONNECTIONS_MAX: Final = 1_024
-"""Connections that may wait for the engine, which can be suspended. Further ones are closed."""
 
 
 class ControlChannel:
@@ -52,9 +50,6 @@ class ControlChannel:
 
     def send(self, job: int, message: ToOwner, client: socket.socket | None = None) -> None:
         """Sends a job's message without blocking, and gives away the connection `client`."""
-        if client is not None and self._socket.queued_connections >= _QUEUED_CONNECTIONS_MAX:
-            client.close()
-            return
         was_blocked = self._socket.is_blocked
         self._socket.send(write(job, message), client, gives=client is not None)
         if self._socket.is_blocked and not was_blocked:

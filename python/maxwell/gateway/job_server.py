@@ -14,13 +14,14 @@ from msgspec.structs import replace
 from maxwell.gateway.aws_settings import CREDENTIALS_PATH
 from maxwell.gateway.aws_signing import placeholder_credentials
 from maxwell.gateway.azure_deployments import identify_deployment
+from maxwell.gateway.billing_ipc import LINE_BYTES_MAX
 from maxwell.gateway.budget_client import BudgetClient
 from maxwell.gateway.connections import ConnectionGroup
 from maxwell.gateway.environment import job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.hosted_features import admit_features
-from maxwell.gateway.http_client.pool import UpstreamPool
+from maxwell.gateway.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.http_helpers import read_request, refusal_response, traceparent
 from maxwell.gateway.job_limits import JobLimits
 from maxwell.gateway.large_requests import parse_body, requested_model, with_history
@@ -50,11 +51,13 @@ if TYPE_CHECKING:
     from maxwell.gateway.turns import Turns
 
 _REASON_LENGTH_MAX: Final = 500
+_STATE_BYTES_MAX: Final = LINE_BYTES_MAX // 2
+"""A job that has learned more moves with empty caches."""
 _State: TypeAlias = tuple[int, Conversations, dict[str, Learned]]
 
 
 class Shared(NamedTuple):
-    """What the jobs of a gateway process have in common.
+    """What the jobs of a gateway worker have in common.
 
     Attributes:
         tls: returns the context that verifies providers' certificates.
@@ -64,6 +67,7 @@ class Shared(NamedTuple):
     buffers: BufferPool
     descriptors: DescriptorPool
     poller: StreamPoller
+    idle_limits: IdleLimits
     turns: Turns
 
 
@@ -75,13 +79,13 @@ class JobServer:
     """
 
     def __init__(self, number: int, setup: Setup, channel: ControlChannel, shared: Shared) -> None:
-        state: _State = pickle.loads(setup.state) if setup.state else (1, Conversations(), {})  # noqa: S301 - written by another worker
+        state: _State = pickle.loads(setup.state) if setup.state else _new_state(1)  # noqa: S301 - written by another worker
         first_id, self._conversations, self._learned = state
         self._setup = replace(setup, state=b"")
         self._budget_client = budget_client = BudgetClient(channel, number, first_id)
         self._sub_budgets = SubBudgets(setup, budget_client)
         self._limits = JobLimits(shared.buffers, shared.turns)
-        self._pool = UpstreamPool(shared.tls, shared.descriptors, shared.poller)
+        self._pool = UpstreamPool(shared.tls, shared.descriptors, shared.poller, shared.idle_limits)
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
         self._tasks: set[asyncio.Task[object]] = set()
@@ -119,7 +123,9 @@ class JobServer:
 
     def state(self) -> bytes:
         """Returns the `Setup.state` with which another worker continues."""
-        return pickle.dumps((self._budget_client.next_id(), self._conversations, self._learned))
+        first_id = self._budget_client.next_id()
+        state = pickle.dumps((first_id, self._conversations, self._learned))
+        return state if len(state) <= _STATE_BYTES_MAX else pickle.dumps(_new_state(first_id))
 
     def release(self) -> None:
         """Frees the sockets and processes of a job that has no request in progress."""
@@ -265,6 +271,10 @@ class JobServer:
                 reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
             )
         )
+
+
+def _new_state(first_id: int) -> _State:
+    return first_id, Conversations(), {}
 
 
 def _printable(text: str) -> str:

@@ -11,15 +11,13 @@ from typing import Final
 
 _READ_BYTES: Final = 1 << 18
 """More than the socket holds, so that a job that is closing sees all of its settlements."""
+_QUEUED_CONNECTIONS_MAX: Final = 1_024
+"""Clients' connections that may wait for a stalled peer. Further ones are closed."""
 _ATTACHMENT_BYTES: Final = socket.CMSG_LEN(array.array("i").itemsize)
 
 
 class MessageSocket:
-    """One end of the control connection. It never blocks.
-
-    Attributes:
-        queued_connections: the number of client connections that wait to be sent.
-    """
+    """One end of the control connection. It never blocks."""
 
     def __init__(self, control: socket.socket) -> None:
         control.setblocking(False)
@@ -28,7 +26,7 @@ class MessageSocket:
         self._incoming = bytearray()
         self._received: deque[socket.socket | None] = deque()
         self._outgoing: deque[tuple[memoryview, socket.socket | None, bool]] = deque()
-        self.queued_connections = 0
+        self._queued_connections = 0
 
     def fileno(self) -> int:
         """Returns the socket's descriptor."""
@@ -48,9 +46,12 @@ class MessageSocket:
         self, line: bytes, attached: socket.socket | None = None, *, gives: bool = False
     ) -> None:
         """Sends or queues a line. With `gives`, it closes `attached` afterwards."""
+        if gives and attached and self._queued_connections >= _QUEUED_CONNECTIONS_MAX:
+            attached.close()
+            return
         is_blocked = self.is_blocked
         self._outgoing.append((memoryview(line), attached, gives))
-        self.queued_connections += gives
+        self._queued_connections += gives
         if not is_blocked:
             self.flush()
 
@@ -118,7 +119,7 @@ class MessageSocket:
     def _pop_outgoing(self) -> None:
         _, attached, gives = self._outgoing.popleft()
         if gives and attached is not None:
-            self.queued_connections -= 1
+            self._queued_connections -= 1
             attached.close()
 
     def _discard_outgoing(self) -> None:

@@ -259,11 +259,13 @@ class Call:
     async def _relay_events(
         self, reply: Response, client: ClientStream, reader: StreamReader
     ) -> None:
+        write_last, send = reply.stream_poller.write_last, client.send
+
         def relay_text(data: bytes) -> bytes:
             if not client.is_ready:
                 return data
             forwarded, rest = reader.feed_text(data)
-            client.send(forwarded)
+            write_last(send, forwarded)
             return rest
 
         await client.open()

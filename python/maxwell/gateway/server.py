@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 
 from maxwell.gateway.billing_ipc import (
-    LINE_BYTES_MAX,
     NO_JOB,
     Close,
     Elsewhere,
@@ -34,6 +33,7 @@ from maxwell.gateway.control_channel import ControlChannel
 from maxwell.gateway.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_client.pacing import StreamPoller
+from maxwell.gateway.http_client.pool import IdleLimits
 from maxwell.gateway.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.job_limits import BufferPool
 from maxwell.gateway.job_server import JobServer, Shared, invalid_key
@@ -51,8 +51,6 @@ _UNIDENTIFIED_MAX: Final = 4_096
 _THREADS_MAX: Final = 64
 """Threads for DNS look-ups. A job makes at most one per provider at a time."""
 _RETRY_S: Final = 0.5
-_STATE_BYTES_MAX: Final = LINE_BYTES_MAX // 2
-"""A job that has more state stays with its worker."""
 
 
 class Server:
@@ -62,7 +60,12 @@ class Server:
         self._channel = channel
         self._meter = meter
         self._shared = Shared(
-            cache(verifying_context), BufferPool(), DescriptorPool(), StreamPoller(), Turns()
+            cache(verifying_context),
+            BufferPool(),
+            DescriptorPool(),
+            StreamPoller(),
+            IdleLimits(),
+            Turns(),
         )
         self._anonymous = ConnectionGroup(self._shared.descriptors, is_anonymous=True)
         self._jobs: dict[int, JobServer] = {}
@@ -118,7 +121,7 @@ class Server:
             case Close():
                 self._close(number)
             case Release():
-                if number in self._jobs:
+                if number in self._jobs and number not in self._leaving:
                     self._leaving.add(number)
                     self._retry_release(number)
             case Handover(received=received):
@@ -227,11 +230,8 @@ class Server:
     def _release_if_quiet(self, number: int) -> None:
         if number not in self._leaving or not (job := self._jobs[number]).is_quiet:
             return
-        if len(state := job.state()) > _STATE_BYTES_MAX:
-            self._leaving.remove(number)
-            return
         self._remove(number)
-        self._channel.send(number, Released(state))
+        self._channel.send(number, Released(job.state()))
         for connection in job.connections.members:
             self._hand_over(number, connection)
         job.release()

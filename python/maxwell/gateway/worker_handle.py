@@ -17,9 +17,6 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_ipc import ToGateway, ToOwner
 
-_QUEUED_CONNECTIONS_MAX: Final = 1_024
-"""Connections that may wait for a stalled worker. Further ones are closed."""
-
 
 class WorkerHandle:
     """A running worker, whose control connection is registered with `epoll`."""
@@ -52,9 +49,6 @@ class WorkerHandle:
         gives: bool = False,
     ) -> None:
         """Sends a job's message without blocking. With `gives`, it closes `attached` afterwards."""
-        if gives and attached and self.control.queued_connections >= _QUEUED_CONNECTIONS_MAX:
-            attached.close()
-            return
         self.control.send(write(number, message), attached, gives=gives)
         self._watch_writable()
 

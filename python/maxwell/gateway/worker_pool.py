@@ -86,16 +86,13 @@ class WorkerPool:
             is_saturated=any(load.is_saturated(now) for load in loads),
         )
 
-    def pid_of(self, number: int) -> int | None:
-        """Returns the process ID of a job's worker, if it has one."""
-        return self._homes[number].pid if number in self._homes else None
-
     def add_worker(self, worker: WorkerHandle) -> None:
         """Takes in a new worker, and tells it about the other workers' jobs."""
         self.serving.append(worker)
         self.running[worker.control.fileno()] = worker
-        for number in self._homes:
-            worker.send(number, Elsewhere(self._prefixes[number]))
+        for number, prefix in self._prefixes.items():
+            if number in self._homes:
+                worker.send(number, Elsewhere(prefix))
 
     def place(self, number: int, setup: Setup, listener: socket.socket | None) -> None:
         """Gives a job to a serving worker."""
@@ -120,6 +117,7 @@ class WorkerPool:
     def send(self, number: int, message: ToGateway) -> None:
         """Sends a job's message, unless it has no worker. Every worker learns of its end."""
         if isinstance(message, Close):
+            self._prefixes.pop(number, None)
             for worker in self.running.values():
                 worker.send(number, message)
         elif (home := self._homes.get(number)) is not None:
@@ -168,6 +166,7 @@ class WorkerPool:
         if (home := self._homes.pop(number, None)) is not None:
             home.load.job_count -= 1
             home.load.active_at.pop(number, None)
+            home.load.leaving.discard(number)
             self._stop_if_empty(home)
 
     def _jobs_of(self, worker: WorkerHandle) -> list[int]:
@@ -179,6 +178,7 @@ class WorkerPool:
         if reporter.load.is_saturated(now) and self._retiring:
             self.serving.append(self._retiring.pop())
         change = self.scaling.decide(self.serving, reporter, now)
+        reporter.load.leaving.update(change.releases)
         for number in change.releases:
             reporter.send(number, Release())
         if change.adds_worker:

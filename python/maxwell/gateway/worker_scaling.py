@@ -33,12 +33,14 @@ class WorkerLoad:
 
     Attributes:
         active_at: when each of its jobs last made a call.
+        leaving: the jobs that it will release when they have no call in flight.
         busy_reports: the number of reports in a row from `BUSY_PERCENT`.
         reported_at: None until the worker has started.
     """
 
     job_count: int = 0
     active_at: dict[int, float] = field(default_factory=dict[int, float])
+    leaving: set[int] = field(default_factory=set[int])
     busy_reports: int = 0
     reported_at: float | None = None
     latest: Load = _IDLE
@@ -109,7 +111,11 @@ class WorkerScaling:
         if now < self._next_change_at or not reporter.load.is_saturated(now):
             return Change()
         active = [job for job, at in reporter.load.active_at.items() if now - at <= _ACTIVE_S]
-        if len(active) < 2 or any(worker.load.reported_at is None for worker in workers):
+        active = [job for job in active if job not in reporter.load.leaving]
+        # One job stays, and a job that has been asked to leave may never get the chance.
+        if len(active) < (1 if reporter.load.leaving else 2):
+            return Change()
+        if any(worker.load.reported_at is None for worker in workers):
             return Change()
         percent = reporter.load.latest.busy_percent
         if (excess := percent - min(percents)) >= _IMBALANCE_PERCENT:

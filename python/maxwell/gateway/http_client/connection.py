@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import socket
+import sys
 import termios
-from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
-if TYPE_CHECKING:
-    import socket
+from maxwell.gateway.http_client.pacing import StreamPoller
 
-    from maxwell.gateway.http_client.pacing import StreamPoller
+if TYPE_CHECKING:
     from maxwell.gateway.http_client.tls import TlsSession
 
+_UNACKNOWLEDGED_MS_MAX: Final = 20_000
 _READ_BYTES: Final = 1 << 16
 _WRITE_BYTES: Final = 1 << 19
 """The most that is encrypted at once, so that a large body does not block the event loop."""
@@ -34,26 +35,20 @@ class Receiver(Protocol):
 class ProviderConnection:
     """A socket and its TLS sessions. It is read from the start, so that its end is noticed."""
 
-    __slots__ = (
-        "_blocked",
-        "_is_writing",
-        "_loop",
-        "_poller",
-        "_sessions",
-        "_socket",
-        "_unsent",
-        "receiver",
-    )
-
     def __init__(self, connected: socket.socket, sessions: list[TlsSession]) -> None:
         self._socket = connected
         self._sessions = sessions
         self._loop = asyncio.get_running_loop()
         self._poller: asyncio.AbstractEventLoop | StreamPoller | None = None
-        self._unsent: deque[memoryview] = deque()
+        self._unsent: list[memoryview] = []
         self._blocked = memoryview(b"")
         """Encrypted bytes for which the socket had no room."""
         self._is_writing = False
+        self._written_bytes = 0
+        self._has_paused = False
+        self._received = b""
+        self._has_ended = False
+        self._error: OSError | None = None
         self.receiver: Receiver | None = None
         self.read_with(self._loop)
 
@@ -69,8 +64,17 @@ class ProviderConnection:
         if self._poller is not None:
             self._poller.remove_reader(self._socket.fileno())
         self._poller = poller
-        if poller is not None:
+        if isinstance(poller, StreamPoller):
+            poller.add(self._socket.fileno(), self)
+        elif poller is not None:
             poller.add_reader(self._socket.fileno(), self._read)
+
+    def reuse(self, *, has_paused: bool) -> None:
+        """Prepares for another request. After a pause, a router may have forgotten the flow."""
+        if has_paused != self._has_paused:
+            timeout_ms = _UNACKNOWLEDGED_MS_MAX * has_paused
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+        self._has_paused, self._written_bytes = has_paused, 0
 
     def send(self, head: bytes, body: bytes) -> None:
         """Starts to write a request."""
@@ -99,13 +103,14 @@ class ProviderConnection:
                 self._watch_writable(False)
                 return
             budget_bytes -= sent
+            self._written_bytes += sent
             self._blocked = self._blocked[sent:] or memoryview(b"")  # Frees the buffer.
         self._watch_writable(self.is_sending)
 
     def _encrypt_next(self) -> bytes | memoryview:
-        piece = self._unsent.popleft()
+        piece = self._unsent.pop(0)
         if len(piece) > _WRITE_BYTES:
-            self._unsent.appendleft(piece[_WRITE_BYTES:])
+            self._unsent.insert(0, piece[_WRITE_BYTES:])
         data: bytes | memoryview = piece[:_WRITE_BYTES]
         for session in reversed(self._sessions):
             data = session.encrypt(data)
@@ -119,32 +124,56 @@ class ProviderConnection:
         self._is_writing = is_wanted
 
     def _read(self) -> None:
+        self.receive()
+        self.decrypt()
+        self.deliver()
+
+    # The steps of a read, each of which a `StreamPoller` takes for all of its sockets in turn.
+
+    def receive(self) -> None:
+        """Takes what the socket has."""
         try:
-            data = self._socket.recv(_READ_BYTES)
-            has_ended = not data
-            for session in self._sessions:
-                data = session.decrypt(data)
-                has_ended |= session.is_closed
+            self._received = self._socket.recv(_READ_BYTES)
+            self._has_ended = not self._received
         except BlockingIOError:
-            return
+            pass
         except OSError as error:
-            self._end(error)
-            return
+            self._has_ended, self._error = True, error
+
+    def decrypt(self) -> None:
+        """Decrypts what `receive` took."""
+        for session in self._sessions:
+            self._received = session.decrypt(self._received)
+            if session.needs_attention:
+                self._attend_to(session)
+
+    def deliver(self) -> None:
+        """Passes the data, and any end of the connection, to the receiver."""
+        data, self._received = self._received, b""
         if data and self.receiver is not None:
             self.receiver.on_data(data)
-        if has_ended:
-            self._end(None)
+        if self._has_ended and (receiver := self.receiver) is not None:
+            is_lost = self._is_request_lost()
+            self.close()
+            receiver.on_end(self._error, is_delivered=not is_lost)
 
-    def _end(self, error: OSError | None) -> None:
-        if (receiver := self.receiver) is None:
-            return
-        # An orderly close acknowledges all that the provider had received. A reset may not.
-        is_lost = self.is_sending or (error is None and self._has_unacknowledged_bytes())
-        self.close()
-        receiver.on_end(error, is_delivered=not is_lost)
+    def _attend_to(self, session: TlsSession) -> None:
+        if session.is_closed:
+            self._has_ended, self._error = True, self._error or session.error
+        else:
+            self._unsent.append(memoryview(b""))
+            self._write()
 
-    def _has_unacknowledged_bytes(self) -> bool:
+    def _is_request_lost(self) -> bool:
+        if self.is_sending:
+            return True
         try:
-            return any(fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4)))
+            answer = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
         except OSError:
             return False
+        unacknowledged = int.from_bytes(answer, sys.byteorder)
+        # An orderly close acknowledges all that the provider had received. A reset may overtake a
+        # delayed acknowledgement, but TCP does not delay the first one after a pause.
+        if self._error is None:
+            return unacknowledged > 0
+        return self._has_paused and unacknowledged >= self._written_bytes

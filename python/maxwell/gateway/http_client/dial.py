@@ -137,4 +137,6 @@ class _Link:
             raise ConnectionResetError("the server closed the connection")
         for session in self.sessions:
             data = session.decrypt(data)
+            if session.error is not None:
+                raise session.error
         return data

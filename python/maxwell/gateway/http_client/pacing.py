@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import select
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -15,50 +15,76 @@ _PERIOD_S: Final = 0.018
 """How often more streams are read, unless that would take over half of the time."""
 
 
-class StreamPoller:
-    """Calls the readers of streaming sockets in rounds.
+class PacedSocket(Protocol):
+    """The steps of a read; see `ProviderConnection`."""
 
-    Past capacity, rounds become rarer. Each stream then gets its chunks merged, which costs less,
-    and new calls still start.
+    def receive(self) -> None: ...
+    def decrypt(self) -> None: ...
+    def deliver(self) -> None: ...
+
+
+class StreamPoller:
+    """Reads streaming sockets in rounds.
+
+    A round takes each step for all sockets before the next, which keeps that step's code in the
+    processor's caches. Past capacity, rounds become rarer. Each stream then gets its chunks merged,
+    which costs less, and new calls still start.
     """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._epoll = select.epoll()
-        self._readers: dict[int, Callable[[], None]] = {}
+        self._sockets: dict[int, PacedSocket] = {}
+        self._writes: list[tuple[Callable[[bytes], None], bytes]] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._loop.add_reader(self._epoll, self._read_round)
+        self._loop.add_reader(self._epoll, self._run_round)
 
-    def add_reader(self, descriptor: int, reader: Callable[[], None]) -> None:
-        """Calls `reader` in each round in which the descriptor is readable."""
+    def add(self, descriptor: int, socket: PacedSocket) -> None:
+        """Reads a socket in each round in which it is readable."""
         self._epoll.register(descriptor, select.EPOLLIN)
-        self._readers[descriptor] = reader
+        self._sockets[descriptor] = socket
 
     def remove_reader(self, descriptor: int) -> None:
-        """Undoes `add_reader`."""
+        """Undoes `add`."""
         self._epoll.unregister(descriptor)
-        del self._readers[descriptor]
+        del self._sockets[descriptor]
+
+    def write_last(self, write: Callable[[bytes], None], data: bytes) -> None:
+        """Calls `write` as the last step of the current round, or at once if there is none."""
+        if self._writes is None:
+            write(data)
+        else:
+            self._writes.append((write, data))
 
     def close(self) -> None:
-        """Stops reading. Remove the readers first."""
+        """Stops reading. Remove the sockets first."""
         if self._timer is not None:
             self._timer.cancel()
         self._loop.remove_reader(self._epoll)
         self._epoll.close()
 
-    def _read_round(self) -> None:
-        loop, readers = self._loop, self._readers
-        started_at, ready = loop.time(), self._epoll.poll(0, len(readers) + 1)
-        try:
-            for descriptor, _ in ready:
-                if reader := readers.get(descriptor):
-                    reader()
-        finally:
-            if ready and len(readers) >= _STREAMS_MIN:
-                if self._timer is None:
-                    loop.remove_reader(self._epoll)
-                spent_s = loop.time() - started_at
-                self._timer = loop.call_later(max(_PERIOD_S - spent_s, spent_s), self._read_round)
-            elif self._timer is not None:
-                self._timer = None
-                loop.add_reader(self._epoll, self._read_round)
+    def _run_round(self) -> None:
+        loop, sockets = self._loop, self._sockets
+        started_at = loop.time()
+        ready = [sockets[descriptor] for descriptor, _ in self._epoll.poll(0, len(sockets) + 1)]
+        for socket in ready:
+            socket.receive()
+        for socket in ready:
+            socket.decrypt()
+        writes = self._writes = []
+        for socket in ready:
+            try:
+                socket.deliver()
+            except Exception as error:  # A bug must not cost the other streams their data.
+                loop.call_exception_handler({"message": "a stream failed", "exception": error})
+        self._writes = None
+        for write, data in writes:
+            write(data)
+        if ready and len(sockets) >= _STREAMS_MIN:
+            if self._timer is None:
+                loop.remove_reader(self._epoll)
+            spent_s = loop.time() - started_at
+            self._timer = loop.call_later(max(_PERIOD_S - spent_s, spent_s), self._run_round)
+        elif self._timer is not None:
+            self._timer = None
+            loop.add_reader(self._epoll, self._run_round)

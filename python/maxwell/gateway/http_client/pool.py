@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import time
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.gateway.http_client.connection import ProviderConnection
 from maxwell.gateway.http_client.dial import Dialer, basic_credentials
@@ -23,7 +25,39 @@ if TYPE_CHECKING:
 
 _KEEPALIVE_S: Final = 55.0
 """Idle timeout. Many load balancers drop a connection after 60 s, some without notice."""
+_SAFE_KEEPALIVE_S: Final = 4.0
+"""Few servers close sooner. A proxy gets this, because it hides whether a request has arrived."""
+_MARGIN_S: Final = 1.0
+_REMEMBERED_S: Final = 600.0
+_ORIGINS_MAX: Final = 1_000
+_STATED_TIMEOUT: Final = re.compile(r"timeout=(\d{1,6})")
 _IDEMPOTENT: Final = frozenset({"GET", "HEAD", "DELETE"})
+
+_Origin: TypeAlias = "tuple[str, str | None, int | None, URL | None]"
+"""A provider's scheme, host and port, and the proxy."""
+
+
+class IdleLimits:
+    """How long each server keeps an idle connection. A request that meets its close can fail."""
+
+    def __init__(self) -> None:
+        self._observed: dict[_Origin, tuple[float, float]] = {}
+
+    def limit_s(self, origin: _Origin, keep_alive: str) -> float:
+        """Returns how long to keep a connection, given its response's `Keep-Alive` header."""
+        limit_s = _KEEPALIVE_S if origin[-1] is None else min(_KEEPALIVE_S, _SAFE_KEEPALIVE_S)
+        observed_s, until = self._observed.get(origin, (0, 0))
+        if time.monotonic() < until:
+            limit_s = min(limit_s, observed_s)
+        stated = _STATED_TIMEOUT.search(keep_alive)
+        return min(limit_s, int(stated[1]) - _MARGIN_S) if stated else limit_s
+
+    def on_closed(self, origin: _Origin, idle_s: float) -> None:
+        """Records that a server has closed an idle connection."""
+        if len(self._observed) >= _ORIGINS_MAX:
+            self._observed.clear()
+        limit_s = max(_SAFE_KEEPALIVE_S, idle_s - _MARGIN_S)
+        self._observed[origin] = limit_s, time.monotonic() + _REMEMBERED_S
 
 
 class UpstreamPool:
@@ -34,12 +68,17 @@ class UpstreamPool:
     """
 
     def __init__(
-        self, tls: Callable[[], ssl.SSLContext], descriptors: DescriptorPool, poller: StreamPoller
+        self,
+        tls: Callable[[], ssl.SSLContext],
+        descriptors: DescriptorPool,
+        poller: StreamPoller,
+        limits: IdleLimits,
     ) -> None:
         self._dialer = Dialer(tls)
-        self._descriptors = descriptors
         self._poller = poller
-        self._idle: dict[tuple[object, ...], dict[_Idle, None]] = {}
+        self.descriptors: Final = descriptors
+        self.limits: Final = limits
+        self.idle: Final[dict[_Origin, dict[_Idle, None]]] = {}
 
     async def send(
         self,
@@ -61,14 +100,15 @@ class UpstreamPool:
             TimeoutError: the provider is silent for `timeout_s`.
         """
         head = _request_head(method, url, headers, len(body), proxy)
-        idle = self._idle.setdefault((url.scheme, url.raw_host, url.port, proxy), {})
+        origin = url.scheme, url.raw_host, url.port, proxy
+        idle = self.idle.setdefault(origin, {})
         connection = next(reversed(idle)).take() if idle else None
         while True:
             response = Response(
                 is_head=method == "HEAD",
                 timeout_s=timeout_s,
                 poller=self._poller,
-                release=partial(_Idle.keep, idle, self._descriptors),
+                release=partial(_Idle, self, origin),
             )
             is_reused = connection is not None
             if connection is None:
@@ -87,7 +127,7 @@ class UpstreamPool:
 
     def close(self) -> None:
         """Closes the idle connections."""
-        for idle in self._idle.values():
+        for idle in self.idle.values():
             for connection in list(idle):
                 connection.abort()
 
@@ -96,35 +136,39 @@ class _Idle:
     """A connection between requests. It ends on a timeout, or if its descriptor is needed."""
 
     def __init__(
-        self, idle: dict[_Idle, None], descriptors: DescriptorPool, connection: ProviderConnection
+        self, pool: UpstreamPool, origin: _Origin, connection: ProviderConnection, keep_alive: str
     ) -> None:
-        self._idle, self._descriptors, self._connection = idle, descriptors, connection
-        self._timer = asyncio.get_running_loop().call_later(_KEEPALIVE_S, self.abort)
-
-    @classmethod
-    def keep(
-        cls, idle: dict[_Idle, None], descriptors: DescriptorPool, connection: ProviderConnection
-    ) -> None:
-        connection.receiver = kept = cls(idle, descriptors, connection)
-        idle[kept] = descriptors.spare[kept] = None
-        descriptors.free -= 1
-        if descriptors.free < 0:
-            kept.abort()
+        self._pool, self._origin, self._connection = pool, origin, connection
+        self._since = time.monotonic()
+        limit_s = pool.limits.limit_s(origin, keep_alive)
+        self._timer = asyncio.get_running_loop().call_later(limit_s, self.abort)
+        connection.receiver = self
+        pool.idle[origin][self] = pool.descriptors.spare[self] = None
+        pool.descriptors.free -= 1
+        if pool.descriptors.free < 0:
+            self.abort()
 
     def take(self) -> ProviderConnection:
-        del self._idle[self], self._descriptors.spare[self]
-        self._descriptors.free += 1
-        self._timer.cancel()
+        self._remove()
+        self._connection.reuse(has_paused=time.monotonic() - self._since > _SAFE_KEEPALIVE_S)
         return self._connection
 
     def abort(self) -> None:
-        self.take().close()
+        self._remove()
+        self._connection.close()
 
     def on_data(self, data: bytes, /) -> None:
-        self.abort()
+        self.on_end(None, is_delivered=True)  # Some servers send a 408 before they close.
 
     def on_end(self, error: OSError | None, *, is_delivered: bool) -> None:
+        self._pool.limits.on_closed(self._origin, time.monotonic() - self._since)
         self.abort()
+
+    def _remove(self) -> None:
+        pool = self._pool
+        del pool.idle[self._origin][self], pool.descriptors.spare[self]
+        pool.descriptors.free += 1
+        self._timer.cancel()
 
 
 def _request_head(

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 _HEAD_BYTES_MAX: Final = 1 << 17
 _BUFFERED_BYTES_MAX: Final = 1 << 17
 """Reading pauses when this much waits for `read`."""
-_COMPRESSED: Final = frozenset({"gzip", "deflate", "zstd"})
 
 
 class Response:
@@ -30,7 +29,7 @@ class Response:
 
     Args:
         timeout_s: how long the provider may be silent while the response is awaited.
-        release: takes the connection back, if it can carry another request.
+        release: takes the connection back with the `Keep-Alive` header, if it can be reused.
 
     Attributes:
         received_bytes: the size of the body so far.
@@ -43,14 +42,14 @@ class Response:
         is_head: bool,
         timeout_s: float,
         poller: StreamPoller,
-        release: Callable[[ProviderConnection], None],
+        release: Callable[[ProviderConnection, str], object],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._connection: ProviderConnection | None = None
         self._timeout_s = timeout_s
         self._timer: asyncio.TimerHandle | None = None
         self._heard_at = time.monotonic()
-        self._stream_poller = poller
+        self.stream_poller: Final = poller
         self._poller: asyncio.AbstractEventLoop | StreamPoller = self._loop
         self._release = release
         self._message = _Message(is_head=is_head)
@@ -106,8 +105,11 @@ class Response:
         """
         while not self.status:
             await self._wait()
-        if (encoding := self.headers.get("Content-Encoding", "").lower()) in _COMPRESSED:
-            self._decoder = BodyDecoder(encoding)  # The server has ignored `Accept-Encoding`.
+        if encoding := self.headers.get("Content-Encoding"):  # Despite `Accept-Encoding`.
+            try:
+                self._decoder = BodyDecoder(encoding)
+            except Refusal as error:
+                raise MalformedHead("the response has an unsupported Content-Encoding") from error
 
     async def chunks(
         self, shortcut: Callable[[bytes], bytes] | None = None
@@ -118,21 +120,23 @@ class Response:
             shortcut: gets the data that arrives while this waits, straight from the socket's
                 callback. Only what it returns is yielded.
         """
-        while self._buffered or not self.is_complete:
-            if not self._buffered:
-                await self._wait(None if self._decoder else shortcut)
-            elif self._decoder is None:
-                yield self._take_buffered()
-            else:
-                try:
-                    for piece in self._decoder.feed(self._take_buffered()):
-                        yield piece
-                except Refusal as error:
-                    raise ProviderError("the response cannot be decompressed") from error
+        decoder = self._decoder
+        try:
+            while self._buffered or not self.is_complete:
+                if not self._buffered:
+                    await self._wait(None if decoder else shortcut)
+                    continue
+                data = self._take_buffered()
+                for piece in (data,) if decoder is None else decoder.feed(data):
+                    yield piece
+            if decoder is not None:
+                decoder.finish()
+        except Refusal as error:
+            raise ProviderError("the response cannot be decompressed") from error
 
     def pace(self) -> None:
         """Lets the rest of the body wait for the next round of the `StreamPoller`."""
-        self._poller = self._stream_poller
+        self._poller = self.stream_poller
         self._resume()
 
     def close(self) -> None:
@@ -183,7 +187,7 @@ class Response:
         if connection is not None and self._message.is_reusable and not connection.is_sending:
             self._connection = None
             connection.read_with(self._loop)
-            self._release(connection)
+            self._release(connection, self.headers.get("Keep-Alive", ""))
         self._stop()
 
     def _fail(self, error: Exception) -> None:

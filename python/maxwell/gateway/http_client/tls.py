@@ -6,21 +6,27 @@ import ssl
 from typing import Final
 
 _RECORD_BYTES: Final = 1 << 14
+_SMALL_RECORD_BYTES: Final = 1 << 12
+_SMALL_RECORDS_MAX: Final = 32
+"""OpenSSL's buffer keeps the size of the largest record, so a usual request gets small ones."""
 
 
 class TlsSession:
     """The client's side of one TLS session.
 
     Attributes:
+        needs_attention: whether the session is closed, or `encrypt` has a reply for the peer.
         is_closed: whether the peer has ended the session.
+        error: the alert or the corrupt record that ended it.
     """
 
-    __slots__ = ("_incoming", "_outgoing", "_tls", "is_closed")
+    __slots__ = ("_incoming", "_outgoing", "_tls", "error", "is_closed", "needs_attention")
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
-        self.is_closed = False
+        self.needs_attention = self.is_closed = False
+        self.error: ssl.SSLError | None = None
 
     def handshake(self, received: bytes) -> tuple[bytes, bool]:
         """Returns the bytes to send, and whether the handshake is then complete.
@@ -37,27 +43,28 @@ class TlsSession:
 
     def encrypt(self, data: bytes | memoryview) -> bytes:
         """Returns the records for `data`."""
-        view, records = memoryview(data), list[bytes]()
-        # OpenSSL's buffer never shrinks, so it is emptied after each record.
-        for start in range(0, len(view), _RECORD_BYTES):
-            self._tls.write(view[start : start + _RECORD_BYTES])
+        view, records = memoryview(data), [self._outgoing.read()]
+        self.needs_attention = self.is_closed
+        is_small = len(view) <= _SMALL_RECORD_BYTES * _SMALL_RECORDS_MAX
+        size = _SMALL_RECORD_BYTES if is_small else _RECORD_BYTES
+        for start in range(0, len(view), size):
+            self._tls.write(view[start : start + size])
             records.append(self._outgoing.read())
         return b"".join(records)
 
     def decrypt(self, received: bytes) -> bytes:
-        """Returns the content of the records that are now complete.
-
-        Raises:
-            ssl.SSLError: a record is corrupt, or is an alert.
-        """
-        incoming, pieces = self._incoming, list[bytes]()
+        """Returns the content of the records that are now complete."""
+        incoming = self._incoming
         incoming.write(received)
+        content = b""
         try:
             while incoming.pending:
                 if not (piece := self._tls.read(_RECORD_BYTES)):
-                    self.is_closed = True
+                    self.needs_attention = self.is_closed = True
                     break
-                pieces.append(piece)
+                content += piece
         except ssl.SSLWantReadError:
-            pass
-        return b"".join(pieces)
+            self.needs_attention = self._outgoing.pending > 0
+        except ssl.SSLError as error:
+            self.needs_attention, self.is_closed, self.error = True, True, error
+        return content
