@@ -161,8 +161,13 @@ def test_ineffective_tariff_entry_keeps_calls_metered(provider: Provider, tmp_pa
     assert any("'gpt-4o@flex' has no effect" in text for text in done.report.warnings)
 
 
-def test_call_exceeding_default_budget_suggests_option(provider: Provider) -> None:
-    # Avoid the client library, whose import would use most of the 10 J budget.
+def test_call_exceeding_default_budget_suggests_option(
+    provider: Provider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The suggestion allows for twice the first run's CPU time, which a loaded machine can exceed.
+    # At 1 mW, its rounding alone covers minutes.
+    model = command_model(NodeConfig(core_power_mw=1, idle_power_mw=0))
+    monkeypatch.setattr("maxwell.engine.direct_engine.command_model", lambda _: model)
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"
     done = run(provider, code)
     assert provider.seen == []
