@@ -22,6 +22,12 @@ def stated(microusd, duration_s=CALL_S):
     return Call(Amount(0, 500), Amount(0, microusd), duration_s)
 
 
+def stated_above_the_limit(duration_s):
+    """Returns a call that takes no share, and is lowered to all that the limit covers."""
+    bound = Amount(0, 10**9)
+    return Call(Amount(0, 500), bound, duration_s, share=bound)
+
+
 async def payer(world, limit, dollars, *, is_member=False):
     """Starts a node, and returns it with the options of jobs that share a limit."""
     (node,) = await funded_cluster(world, "a", is_member=is_member)
@@ -117,6 +123,62 @@ async def test_small_calls_do_not_starve_a_large_one(world):
     assert granted(large)
 
 
+@pytest.mark.parametrize("limit", ["grant", "daily"])
+@pytest.mark.parametrize("call", [stated(980_000), stated_above_the_limit(CALL_S)])
+@simulated
+async def test_small_calls_use_funds_that_a_waiting_call_cannot_use_yet(world, limit, call):
+    node, options = await payer(world, limit, 1)
+    await world.submit(node, "slow", Script((Sleep(1), stated(30_000, 100))), **options)
+    large = await world.submit(node, "large", Script((Sleep(2), call)), **options)
+    small = await batch_of(world, node, 3, Sleep(2), *[stated(50_000, 1)] * 5, **options)
+    await asyncio.sleep(10)
+    assert (len(granted(small)), granted(large)) == (15, [])
+    await world.wait(large)
+    assert granted(large)[0].cost_microusd == min(call.bound.cost_microusd, 1_000_000 - 16 * 500)
+
+
+@simulated
+async def test_queued_call_overtakes_once_it_fits(world):
+    node, options = await payer(world, "daily", 1)
+    calls = stated(200_000, 100), stated(750_000), stated(900_000), stated(850_000), stated(100_000)
+    *_, small = [
+        await world.submit(node, f"j{n}", Script((Sleep(1 + n / 2), call)), **options)
+        for n, call in enumerate(calls)
+    ]
+    await asyncio.sleep(CALL_S)
+    assert not granted(small)
+    await asyncio.sleep(CALL_S)
+    assert granted(small)
+
+
+@simulated
+async def test_overtaking_calls_delay_a_call_once_and_do_not_block_what_fits_beside_it(world):
+    node, options = await payer(world, "daily", 1)
+    await world.submit(node, "first", Script((Sleep(1), stated(500_000))), **options)
+    large = await world.submit(node, "large", Script((Sleep(2), stated(700_000))), **options)
+    for number in range(2):  # One of them would always be in flight.
+        steps = Sleep(3 + 10 * number), *[stated(400_000, 20)] * 3
+        await world.submit(node, f"medium{number}", Script(steps), **options)
+    small = await world.submit(node, "small", Script((Sleep(9), stated(1_000))), **options)
+    await asyncio.sleep(11)
+    assert granted(small)
+    assert not granted(large)
+    await asyncio.sleep(14)
+    assert granted(large) == [Amount(0, 700_000)]
+
+
+@pytest.mark.parametrize("large_jobs", [1, 2])
+@simulated
+async def test_calls_that_take_the_whole_limit_leave_others_half_of_the_time(world, large_jobs):
+    node, options = await payer(world, "daily", 1)
+    large = await batch_of(world, node, large_jobs, *[stated_above_the_limit(10)] * 4, **options)
+    steps = Sleep(2), *[stated(1_000, 1)] * 40
+    small = await world.submit(node, "small", Script(steps), **options)
+    await asyncio.sleep(40)
+    assert len(granted(small)) >= 15
+    assert len(granted(large)) >= 2
+
+
 @simulated
 async def test_exhausted_grant_does_not_delay_its_account(world):
     node, options = await payer(world, "daily", 100)
@@ -133,12 +195,17 @@ async def test_exhausted_grant_does_not_delay_its_account(world):
 @simulated
 async def test_queue_moves_on_without_a_settlement(world, event):
     node, options = await payer(world, "daily", 1)
-    calls = stated(600_000, 60), stated(600_000), stated(100_000)
-    _, first, second = [
-        await world.submit(node, f"j{n}", Script((Sleep(1 + n), call)), **options)
-        for n, call in enumerate(calls)
+    # The long call overtakes the large one, and the last would delay that a second time.
+    steps = (
+        (Sleep(1), stated(450_000, 2)),
+        (Sleep(2), stated(450_000, 60)),
+        (Sleep(1.5), stated(900_000)),
+        (Sleep(4), stated(200_000)),
+    )
+    *_, first, second = [
+        await world.submit(node, f"j{n}", Script(one), **options) for n, one in enumerate(steps)
     ]
-    await asyncio.sleep(5)
+    await asyncio.sleep(6)
     assert not granted(first, second)
     if event == "kill":
         await world.kill(first)
@@ -151,11 +218,17 @@ async def test_queue_moves_on_without_a_settlement(world, event):
     assert granted(second)
 
 
+@pytest.mark.parametrize("is_overtaking", [False, True])
 @simulated
-async def test_work_for_a_call_does_not_grow_with_the_waiting_jobs(world, monkeypatch):
+async def test_work_for_a_call_does_not_grow_with_waiting_jobs(world, monkeypatch, is_overtaking):
     served, serve = [], Gateway.serve
     monkeypatch.setattr(Gateway, "serve", lambda job: served.append(job) or serve(job))
     node, options = await payer(world, "daily", 0.4)
+    if is_overtaking:
+        await world.submit(node, "slow", Script((stated(20_000, 30),)), **options)
+        await world.submit(
+            node, "large", Script((Sleep(0.5), stated_above_the_limit(1))), **options
+        )
     batch = await batch_of(world, node, 40, OPEN_ENDED._replace(duration_s=0.2), **options)
     assert (await world.wait(batch)).batch.succeeded == 40
     assert len(served) < 40 * 15

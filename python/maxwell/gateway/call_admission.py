@@ -1,8 +1,8 @@
 """Decides when each of a job's model calls may start, and how much it reserves.
 
 A call that does not fit waits while calls in flight may release funds for it, whichever job made
-them. Only then is its output limit lowered to what is left. Calls start in order of arrival, so
-a large one cannot starve.
+them. Only then is its output limit lowered to what is left. A budget's calls start in order of
+arrival; `shared_limits` orders those of different jobs.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ class Decision(NamedTuple):
 class _Wait(NamedTuple):
     limit: SharedLimit | None = None
     """The limit at which to queue; None if the call waits only for its own job's calls."""
+    need: int = 0
+    """What the call needs of that limit."""
 
 
 class _BudgetCalls:
@@ -118,13 +120,13 @@ class CallAdmission:
             elif request.purse in blocked:
                 outcome = _Wait()
             elif purse is not None:
-                outcome = self._reserve(request, ticket)
+                outcome = self._reserve(request, ticket, now_ns)
                 if isinstance(outcome, _Wait) and may_wait:
                     blocked.add(request.purse)
                     self.needs_retry |= outcome.limit is None
             if isinstance(outcome, _Wait) and may_wait:
                 self._since_ns[request.id] = ticket.since_ns
-                self._move(request.id, None if outcome.limit is None else (outcome.limit, ticket))
+                self._move(ticket, outcome)
                 continue
             amount = None
             if purse is not None and outcome is not None and not isinstance(outcome, _Wait):
@@ -142,6 +144,8 @@ class CallAdmission:
         added = call.purse.extend(call.funds, most, least=least)
         if added is not None:
             self._count(call.number, added, 0)
+            for member in self._owner.shared_limits:
+                member.limit.on_extended((self, number), astuple(added)[member.limit.dimension])
             self._publish_totals()
         return added
 
@@ -151,6 +155,9 @@ class CallAdmission:
         overrun = call.purse.pay(call.funds, used)
         self._count(call.number, NOTHING - call.funds.amount, -1)
         self.forget_if_closed(call.number)
+        now_ns = self._clock.monotonic_ns()
+        for member in self._owner.shared_limits:
+            member.limit.on_settled((self, number), now_ns)
         self._publish_totals()
         return overrun
 
@@ -171,22 +178,23 @@ class CallAdmission:
     def _remove(self, request: Reserve) -> None:
         del self.waiting[request.id]
         self._since_ns.pop(request.id, None)
-        self._move(request.id, None)
+        self._dequeue(request.id)
         if (budget := self._budgets.get(request.purse)) is not None:
             budget.waiting -= 1
             self.forget_if_closed(request.purse)
         self._publish_totals()
 
-    def _move(self, request_id: int, place: tuple[SharedLimit, Ticket] | None) -> None:
+    def _move(self, ticket: Ticket, wait: _Wait) -> None:
         """Moves a request to the queue of a shared limit, or out of any."""
-        if (old := self._queued.get(request_id)) == place:
-            return
-        if old is not None:
-            del self._queued[request_id]
-            old[0].dequeue(old[1])
-        if place is not None:
-            self._queued[request_id] = place
-            place[0].enqueue(place[1])
+        if self._queued.get(ticket.request) != (wait.limit, ticket):
+            self._dequeue(ticket.request)
+        if wait.limit is not None:
+            self._queued[ticket.request] = wait.limit, ticket
+            wait.limit.enqueue(ticket, wait.need)
+
+    def _dequeue(self, request_id: int) -> None:
+        if (place := self._queued.pop(request_id, None)) is not None:
+            place[0].dequeue(place[1])
 
     def _count(self, number: int, amount: Amount, calls: int) -> None:
         budget = self._budgets[number]
@@ -207,7 +215,7 @@ class CallAdmission:
 
     # Policy.
 
-    def _reserve(self, request: Reserve, ticket: Ticket) -> Reservation | _Wait | None:
+    def _reserve(self, request: Reserve, ticket: Ticket, now_ns: int) -> Reservation | _Wait | None:
         """Reserves funds for a call, or says where it waits. Returns None to deny it."""
         budget = self._budgets[request.purse]
         purse, most = budget.purse, astuple(request.most)
@@ -227,16 +235,19 @@ class CallAdmission:
             amount = scaled_down(amount, request.enough, shares)
             if request.mode == "immediate" and not fits(amount, shares):
                 return None  # The call's next offer has a tighter bound.
-        ahead = next((one.limit for one, _ in limits if one.limit.has_older(ticket)), None)
-        funds = None if ahead else purse.reserve(amount)
+        is_contended = any(member.limit.may_delay(ticket, now_ns) for member, _ in limits)
+        funds = None if is_contended else purse.reserve(amount)
         if funds is None:
-            if (wait := self._wait(request, amount, limits, ahead)) is not None:
+            if (wait := self._wait(request, amount, limits, ticket, now_ns)) is not None:
                 return wait
-            funds = purse.reserve(_fitted(amount, request.least, purse), least=request.least)
+            funds = purse.reserve(amount) or purse.reserve(
+                _fitted(amount, request.least, purse), least=request.least
+            )
         if funds is not None:
             budget.concurrency.on_reserved()
-            for member, _ in limits:
-                member.limit.concurrency.on_reserved()
+            for member, room in limits:
+                units = astuple(funds.amount)[member.limit.dimension]
+                member.limit.on_reserved((self, request.id), ticket, units, room)
         return funds
 
     def _wait(
@@ -244,9 +255,10 @@ class CallAdmission:
         request: Reserve,
         amount: Amount,
         limits: list[tuple[LimitMember, LimitRoom]],
-        ahead: SharedLimit | None,
+        ticket: Ticket,
+        now_ns: int,
     ) -> _Wait | None:
-        """Returns where a call waits for `amount`, or None if no call in flight can help it."""
+        """Returns where a call waits for `amount`, or None if it has nothing to wait for."""
         purse = self._purses[request.purse]
         free = available(purse)
         # What the call could reserve if the other jobs had no calls in flight.
@@ -262,13 +274,18 @@ class CallAdmission:
         at_best = [None if a is None else max(0, a + b) for a, b in zip(alone, held, strict=True)]
         if not fits(request.least, at_best):
             return None
-        if ahead is not None:
-            return _Wait(ahead)
         wanted = astuple(scaled_down(amount, request.least, at_best))
-        for member, room in limits:
+        needs = [
+            (member, room, max(0, wanted[member.limit.dimension] - room.private))
+            for member, room in limits
+        ]
+        for member, room, need in needs:
+            if not member.limit.admits(ticket, need, room.free, now_ns):
+                return _Wait(member.limit, need)
+        for member, room, need in needs:
             if member.held_elsewhere and wanted[member.limit.dimension] > room.free + room.private:
-                return _Wait(member.limit)
-        return _Wait() if any(held) else None
+                return _Wait(member.limit, need)
+        return _Wait() if any(held) and not fits(amount, free) else None
 
     def _held_by_job(self, purse: Purse, dimension: int) -> int:
         """Returns what the job's calls in flight hold of the funds on which `purse` draws."""

@@ -1,4 +1,14 @@
-"""Running totals and a queue for a limit that several jobs' calls share, such as a grant."""
+"""Running totals and a queue for a limit that several jobs' calls share, such as a grant.
+
+Waiting calls start in order of arrival, with two exceptions that keep a large call from stalling
+the other jobs:
+
+- Later calls may overtake the first. While the calls that preceded them keep it waiting anyway,
+  they may use any free funds. From then on, they may use only what it will not need. It therefore
+  waits for at most two rounds of calls.
+- A call that needs most of the limit leaves no funds to overtake with. If it keeps a small call
+  waiting, the next such call waits equally long, so that they cannot serialise the jobs.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +18,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.gateway.concurrent_shares import Concurrency
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
+
+_LARGE_DIVISOR: Final = 2
+_SMALL_DIVISOR: Final = 10
+"""A large call needs more than half of a limit, and a small one at most a tenth as much as it."""
 
 
 class Ticket(NamedTuple):
@@ -31,13 +45,13 @@ class LimitRoom(NamedTuple):
 class SharedLimit:
     """One limit on either energy or dollars.
 
-    No call overtakes an older one in `queue`. A call queues only at a limit that delays it, so an
-    exhausted grant does not hold up the other jobs of its account.
+    A call queues only at a limit that delays it, so an exhausted grant does not hold up the other
+    jobs of its account. A call's `need` excludes the funds that its job adds.
 
     Args:
         name: identifies the limit, together with `dimension`.
         dimension: `ENERGY` or `COST`.
-        on_change: called when the queue changes, or its first call may be able to start.
+        on_change: called when the queue changes, or a call in it may be able to start.
 
     Attributes:
         jobs: the number of running jobs to which the limit applies.
@@ -55,23 +69,107 @@ class SharedLimit:
         self.queue: Final[list[Ticket]] = []
         self.jobs = self.held = self.in_flight = self.calls = 0
         self._on_change = on_change
+        self._needs: dict[Ticket, int] = {}
+        self._by_need: list[tuple[int, Ticket]] = []
+        self._loans: dict[Hashable, int] = {}
+        """What each call holds that has overtaken the first in this round."""
+        self._lent = 0
+        self._is_last_round = False
+        self._large_call: tuple[Hashable, int] | None = None
+        """The large call in flight, and its need."""
+        self._large_calls_from_ns = 0
 
-    def has_older(self, ticket: Ticket) -> bool:
-        """Returns whether an older call is waiting."""
-        return bool(self.queue) and self.queue[0] < ticket
+    @property
+    def candidates(self) -> list[Ticket]:
+        """The calls to retry: the first, and the smallest, without which no other can overtake."""
+        if not self.queue:
+            return []
+        first, smallest = self.queue[0], self._by_need[0][1]
+        return [first] if first == smallest else [first, smallest]
 
-    def enqueue(self, ticket: Ticket) -> None:
-        insort(self.queue, ticket)
-        self.notify()
+    def may_delay(self, ticket: Ticket, now_ns: int) -> bool:
+        """Returns whether `admits` can be false for a call."""
+        return self._has_older(ticket) or self._defers_large_calls(now_ns)
+
+    def admits(self, ticket: Ticket, need: int, free: int, now_ns: int) -> bool:
+        """Returns whether it is a call's turn, provided that it fits."""
+        if self._defers_large_calls(now_ns):
+            return not self._is_large(need, free)
+        if not self._has_older(ticket):
+            return True
+        total = free + self.held
+        first_need = min(self._needs[self.queue[0]], total)
+        if first_need <= free:
+            return False  # It is about to start.
+        if not self._is_last_round and first_need <= free + self._lent:
+            self._begin_round(is_last=True)
+        return not self._is_last_round or self._lent + need <= total - first_need
+
+    def on_reserved(self, call: Hashable, ticket: Ticket, units: int, room: LimitRoom) -> None:
+        """Records a call that starts. `held` and `room` must not reflect it yet."""
+        self.concurrency.on_reserved()
+        if self._has_older(ticket):
+            self._loans[call] = units
+            self._lent += units
+        if self._is_large(need := units - room.private, room.free):
+            self._large_call = call, need
+
+    def on_extended(self, call: Hashable, units: int) -> None:
+        """Records that a call in flight has reserved more."""
+        if call in self._loans:
+            self._loans[call] += units
+            self._lent += units
+
+    def on_settled(self, call: Hashable, now_ns: int) -> None:
+        """Records that a call has ended."""
+        self._lent -= self._loans.pop(call, 0)
+        if self._large_call is None or self._large_call[0] != call:
+            return
+        (_, large_need), self._large_call = self._large_call, None
+        if self._by_need:
+            need, ticket = self._by_need[0]
+            if need * _SMALL_DIVISOR <= large_need:
+                self._large_calls_from_ns = now_ns + (now_ns - ticket.since_ns)
+
+    def enqueue(self, ticket: Ticket, need: int) -> None:
+        """Adds a call to the queue, or updates its need."""
+        if ticket in self._needs:
+            self._forget_need(ticket)
+        else:
+            if not self._has_older(ticket):
+                self._begin_round(is_last=False)
+            insort(self.queue, ticket)
+            self.notify()
+        self._needs[ticket] = need
+        insort(self._by_need, (need, ticket))
 
     def dequeue(self, ticket: Ticket) -> None:
+        if not self._has_older(ticket):
+            self._begin_round(is_last=False)
         del self.queue[bisect_left(self.queue, ticket)]
+        self._forget_need(ticket)
         self.notify()
 
     def notify(self) -> None:
-        """Has the first call in the queue retried."""
+        """Has the `candidates` retried."""
         if self.queue:
             self._on_change(self)
+
+    def _has_older(self, ticket: Ticket) -> bool:
+        return bool(self.queue) and self.queue[0] < ticket
+
+    def _is_large(self, need: int, free: int) -> bool:
+        return need * _LARGE_DIVISOR > free + self.held
+
+    def _defers_large_calls(self, now_ns: int) -> bool:
+        return now_ns < self._large_calls_from_ns and self.jobs > 1
+
+    def _begin_round(self, *, is_last: bool) -> None:
+        self._loans.clear()
+        self._lent, self._is_last_round = 0, is_last
+
+    def _forget_need(self, ticket: Ticket) -> None:
+        del self._by_need[bisect_left(self._by_need, (self._needs.pop(ticket), ticket))]
 
 
 class LimitMember:

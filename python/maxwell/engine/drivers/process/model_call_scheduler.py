@@ -27,7 +27,7 @@ class CallScheduler:
         self.may_commit = False
         self._limits: dict[tuple[str, int], SharedLimit] = {}
         self._changed: dict[SharedLimit, None] = {}
-        """The limits whose first waiting call may be able to start."""
+        """The limits at which a waiting call may be able to start."""
         self._with_queue: dict[SharedLimit, None] = {}
         self._waiting: dict[int, Gateway] = {}
         """The jobs with a waiting call, by their number in the gateway."""
@@ -85,4 +85,5 @@ class CallScheduler:
             del self._changed[limit]
             if limit.queue:
                 self._with_queue[limit] = None
-                self._waiting[limit.queue[0].job].serve()
+            for job in dict.fromkeys(ticket.job for ticket in limit.candidates):
+                self._waiting[job].serve()
