@@ -77,3 +77,20 @@ async def test_cost_beyond_the_reservation_is_committed_at_once(world):
     await world.until(lambda: granted(job), interval_s=0.001)
     await asyncio.sleep(CALL.duration_s + 0.005)
     assert await billed_after_crash(world, node, job) == CALL.price.cost_microusd
+
+
+@simulated
+async def test_job_that_ends_during_a_call_does_not_wait_for_the_epoch(world):
+    (node,) = await funded_cluster(world, "a", is_member=False)
+    script = Script((CALL._replace(duration_s=60),))
+    for number in range(5):  # At different points of the epoch.
+        job = await world.submit(node, f"j{number}", script, **LIMITED)
+        await world.until(lambda job=job: granted(job))
+        await asyncio.sleep(number / 50)
+        engine = node.daemon.engine
+        (entry,) = (one for one in engine.processes if one.name == job.name)
+        gateway = entry.calls.gateway
+        await world.kill(job)
+        await world.until(lambda gateway=gateway: not gateway.in_flight, interval_s=0.001)
+        await asyncio.sleep(0.02)
+        assert entry.exit_status is not None

@@ -108,6 +108,8 @@ class DaemonLoop:
             return False
         if self._needs_poll or self._clock.monotonic_ns() >= self._next_epoch_ns:
             return False
+        if calls.scheduler.has_stopping_jobs:  # Their driver ends them when it is polled.
+            return False
         calls.poll()
         return True
 

@@ -1,4 +1,4 @@
-"""Connects one job to the engine's gateway process, and handles the job's budget requests.
+"""Connects one job to the engine's gateway workers, and handles the job's budget requests.
 
     gateway = Gateway(process, purse)
     environment = without_keys(os.environ) | gateway.start(os.environ)
@@ -62,14 +62,14 @@ READ_TIMEOUT_S: Final = 600.0
 """Provider read timeout, matching the official SDKs. A connected client extends it."""
 _BACKLOG: Final = 128
 _CLOSE_S_MAX: Final = 2.0
-"""How long the gateway process may take to settle the calls of a job that has ended."""
+"""How long a worker may take to settle the calls of a job that has ended."""
 
 
 class Gateway:
-    """One job's use of the gateway process. Pays for its model calls from one budget.
+    """One job's use of the gateway. Pays for its model calls from one budget.
 
     Args:
-        process: The engine's gateway process.
+        process: Supervises the engine's gateway workers.
         purse: The budget that pays for calls. Charge other costs to it only from the thread that
             polls `process`.
         tariff: Tariff file path; defaults to `tariff_file`.
@@ -89,7 +89,7 @@ class Gateway:
         key: API key that is valid only for this budget.
         providers: Names of the configured providers.
         warnings: Tariff entries and limits that conflict or may have no effect.
-        failure: The error if the process could not be spawned.
+        failure: The error if a worker could not be spawned.
     """
 
     def __init__(
@@ -220,7 +220,7 @@ class Gateway:
         return found
 
     def setup(self) -> Setup | None:
-        """Returns the message that announces the job to a new process; None if the job is over."""
+        """Returns the message that announces the job to a new worker; None if the job is over."""
         if self._close_by is not None or self.failure is not None:
             return None
         accounts = {s.key: Account(n, s.requires) for n, s in self._sub_budget_keys.items()}
@@ -237,10 +237,15 @@ class Gateway:
         return bool(self._uncommitted)
 
     @property
+    def is_stopping(self) -> bool:
+        """Whether `stop` has cancelled calls that are not yet settled."""
+        return self._close_by is not None and bool(self.calls.in_flight)
+
+    @property
     def is_waiting(self) -> bool:
         """Whether a call is waiting for funds or for a commit, and the owner will not retry it.
 
-        Neither event makes the process's descriptor readable, so the caller must poll it again.
+        Neither event makes `process` readable, so the caller must poll it again.
         """
         return not self._owner.retries_calls and bool(self.calls.waiting or self._uncommitted)
 
@@ -264,7 +269,7 @@ class Gateway:
     def close(self, *, may_wait: bool = False) -> list[ModelBill]:
         """Ends the job and returns per-model bills.
 
-        Calls in flight are aborted, and those that the process has not settled are charged their
+        Calls in flight are aborted, and those that the worker has not settled are charged their
         full reservation. To let it settle them, first poll until `stop` returns true.
 
         Args:
@@ -297,12 +302,13 @@ class Gateway:
         return self._bill.models()
 
     def _charge_unfinished(self) -> None:
-        """Charges the calls that the process will never settle their full reservation."""
+        """Charges the calls that the worker will never settle their full reservation."""
         self._drop_waiting()
         for number, held in list(self.calls.in_flight.items()):
             used = held.funds.amount
             call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
             self._settle(number, call)
+        self._owner.on_served()
 
     def _drop_waiting(self) -> None:
         """Cancels, free of charge, the calls that were never sent to a provider."""
@@ -337,7 +343,7 @@ class Gateway:
                     self._settle(number, msgspec.structs.replace(call, failed=True))
                 self._charge_unfinished()
             case Reserve() | Extend() if self._close_by is not None:
-                pass  # The process is about to cancel the call.
+                pass  # The worker is about to cancel the call.
             case Reserve() as request:
                 self.calls.add(request)
             case Extend() as request:

@@ -34,7 +34,13 @@ class CallScheduler:
         self._unqueued: dict[int, Gateway] = {}
         """Those with a call that no shared limit will retry."""
         self._uncommitted: dict[int, Gateway] = {}
+        self._stopping: dict[int, Gateway] = {}
         self._retry_at_ns = 0
+
+    @property
+    def has_stopping_jobs(self) -> bool:
+        """Whether a job that has exited is waiting for its last calls to be settled."""
+        return bool(self._stopping)
 
     def limit(self, name: str, dimension: int) -> SharedLimit:
         """Returns a limit that jobs share, which is created for the first of them."""
@@ -53,6 +59,7 @@ class CallScheduler:
             (self._waiting, job.calls.waiting),
             (self._unqueued, job.calls.needs_retry),
             (self._uncommitted, job.awaits_commit),
+            (self._stopping, job.is_stopping),
         ):
             if is_member:
                 jobs[job.number] = job
