@@ -69,13 +69,16 @@ def test_epochs_sum_to_cumulative_total(
     assert sum(books.balance(name) for name in names) == books.minted("power")
 
 
-def test_rent_is_minted_beside_the_cap_unless_the_cap_is_cut() -> None:
+def test_rent_is_minted_beside_the_cap_but_only_as_paid_while_the_cap_is_cut() -> None:
     books, mint = ledger("a"), PowerMint(3_000, 1_000, {"a": 1_000_000})
     mint.rent_mw = 5_000
     assert mint.epoch(books, elapsed_ns=NS, system_uj=0) == {"a": 7_000_000}
     assert books.sums.cap_uj == 8_000_000
     mint.set_cap(500_000)
     assert mint.epoch(books, elapsed_ns=2 * NS, system_uj=0) == {"a": 1_000_000}
+    books.rent_paid_credits += 3_000_000
+    assert mint.epoch(books, elapsed_ns=3 * NS, system_uj=0) == {"a": 4_000_000}
+    assert mint.epoch(books, elapsed_ns=4 * NS, system_uj=0) == {"a": 1_000_000}
 
 
 def test_system_energy_deficit_pauses_minting() -> None:

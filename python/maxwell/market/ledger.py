@@ -65,6 +65,8 @@ class Ledger:
         self.grants: Final = Allowances()
         self.daily_limits: Final = DailyLimits()
         self.withheld: Final[Counter[str]] = Counter()
+        self.rent_paid_credits = 0
+        """The rent that this object has posted. It is not stored."""
         self._book = BalanceBook(journal=journal)
         self._leases: dict[ProcessId, Lease] = {}
         self._promised: dict[str, int] = {}
@@ -519,6 +521,7 @@ class Ledger:
             self._to_commons(process, premium, kind="premium")
         if rent:
             self._to_commons(process, rent, kind="rent")
+            self.rent_paid_credits += rent
         if tax:
             self._to_commons(process, tax, kind="tax")
         lease.burned, lease.premium = slot.burned, slot.premium

@@ -58,8 +58,8 @@ class PowerMint:
         shares_ppm: income share by account; the sum is at most 1,000,000.
 
     Attributes:
-        rent_mw: further income, which pays for memory and not for power. It stops while `set_cap`
-            has cut the cap, so that the cut leaves less for CPU time.
+        rent_mw: further income, which pays for memory and not for power. While `set_cap` has cut
+            the cap, only the rent that was paid is replaced, so that none is left for CPU time.
 
     Raises:
         ConfigError: MX1013 if the cap is not above idle power, MX1014 if the shares exceed 1.
@@ -81,6 +81,7 @@ class PowerMint:
             )
         self._power_mw = power_mw
         self.rent_mw = 0
+        self._rent_seen_credits = 0
         self._net_mw = power_mw - idle_power_mw
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
         self._minted = dict.fromkeys(self._shares_ppm, 0)
@@ -140,7 +141,10 @@ class PowerMint:
             )
         # One milliwatt for one nanosecond is one picojoule.
         delta_ns = elapsed_ns - self._elapsed_ns
-        rent_pj = self.rent_mw * delta_ns if self._cap_ppm == PPM else 0
+        rent_pj = self.rent_mw * delta_ns
+        if self.rent_mw and self._cap_ppm < PPM:
+            rent_pj = max(0, ledger.rent_paid_credits - self._rent_seen_credits) * _PJ_PER_UJ
+        self._rent_seen_credits = ledger.rent_paid_credits
         cap_pj = self._cap_pj + self._power_mw * delta_ns + rent_pj
         cap_uj, self._cap_pj = divmod(cap_pj, _PJ_PER_UJ)
         ledger.sums.cap_uj += cap_uj
