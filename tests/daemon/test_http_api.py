@@ -35,12 +35,16 @@ def assert_error(response: tuple[int, bytes], status: int, code: str) -> api.Err
     return error
 
 
+def last_submission(served: Served) -> messages.Submit:
+    return [verb for verb in served.engine.requests if isinstance(verb, messages.Submit)][-1]
+
+
 def test_submission_is_forwarded_to_engine(
     served: ApiFixture, client: Client, tmp_path: Path
 ) -> None:
     payload = {"id": "1", "process": PROCESS, "folder": str(tmp_path)}
     assert client.ask("POST", "/v1/processes", payload) == (201, b'{"processes":["a"]}')
-    submit = served.engine.requests[-1]
+    submit = last_submission(served)
     assert isinstance(submit, messages.Submit)
     assert (submit.id, submit.folder, submit.is_named) == ("1", str(tmp_path), True)
     (config,) = submit.processes
@@ -49,7 +53,7 @@ def test_submission_is_forwarded_to_engine(
 
     nameless = {"process": {"module": "some/agent.wasm", "account": "alice"}}
     assert client.ask("POST", "/v1/processes", nameless)[0] == 201
-    submit = served.engine.requests[-1]
+    submit = last_submission(served)
     assert isinstance(submit, messages.Submit)
     assert (submit.processes[0].name, submit.is_named) == ("agent", False)
     assert submit.processes[0].account == "alice"
@@ -67,7 +71,7 @@ def test_fleet_file_submits_all_processes(
     payload = {"fleet": "fleet.toml", "folder": str(tmp_path)}
     status, body = client.ask("POST", "/v1/processes", payload)
     assert (status, body) == (201, b'{"processes":["x","y-1","y-2"]}')
-    submit = served.engine.requests[-1]
+    submit = last_submission(served)
     assert isinstance(submit, messages.Submit)
     assert submit.accounts == (AccountConfig(name="team", funds_uj=9_000_000),)
     assert [p.account for p in submit.processes] == ["team", "default", "default"]
@@ -103,7 +107,8 @@ def test_invalid_submissions_do_not_reach_engine(
     assert "bad.toml:3" in error.message
     assert error.hint == "did you mean 'module'?"
     assert [other.code for other in error.more] == ["MX1005"]
-    assert served.engine.requests == []
+    # The API process samples the node's status on its own.
+    assert [verb for verb in served.engine.requests if verb != messages.GetNode()] == []
 
 
 def test_oversized_request_is_rejected(client: Client) -> None:
