@@ -35,7 +35,7 @@ def assert_error(response: tuple[int, bytes], status: int, code: str) -> api.Err
     return error
 
 
-def last_submission(served: Served) -> messages.Submit:
+def last_submission(served: ApiFixture) -> messages.Submit:
     return [verb for verb in served.engine.requests if isinstance(verb, messages.Submit)][-1]
 
 

@@ -97,7 +97,7 @@ async def test_memory_burst_survives_an_account_that_busy_jobs_have_drained(worl
     ("settings", "account", "advice"),
     [
         ({}, "default", "stop other jobs"),
-        ({"power": "40 W"}, "default", "restart the node with a higher --power"),
+        ({"power": "40 W"}, "default", "restart the node with a higher --power, or without it"),
         ({}, "lab", "add credits with `maxwell account fund lab ENERGY`"),
     ],
 )
@@ -136,3 +136,12 @@ async def test_cluster_batch_says_that_it_waits_for_a_reservation(world):
     waiting = await status_when(job, lambda status: status.reason)
     assert "waiting for account 'lab' on node a to have 20 J" in waiting.reason
     assert (await status_when(job, lambda status: not status.reason)).outcome is None
+
+
+@simulated
+async def test_waiting_batch_is_not_counted_beside_its_pending_job(world):
+    node = await standalone(world, power="40 W")
+    await batch(world, node, "job", IDLE, 3, kind="command", funds="9 kJ")
+    await asyncio.sleep(2)
+    (notice,) = await notices(node)
+    assert " is waiting for credits" in notice

@@ -10,7 +10,7 @@ from maxwell.grants.token import Terms, narrow
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
-from simulation.steps import funded_cluster
+from simulation.steps import funded_cluster, why
 from simulation.world import J
 
 CALL_S = 5
@@ -232,3 +232,12 @@ async def test_work_for_a_call_does_not_grow_with_waiting_jobs(world, monkeypatc
     batch = await batch_of(world, node, 40, OPEN_ENDED._replace(duration_s=0.2), **options)
     assert (await world.wait(batch)).batch.succeeded == 40
     assert len(served) < 40 * 15
+
+
+@simulated
+async def test_other_jobs_reservations_do_not_shrink_the_limit_that_a_job_reports(world):
+    node, options = await payer(world, "grant", 1)
+    await world.submit(node, "slow", Script((Sleep(1), stated(900_000, 100))), **options)
+    job = await world.submit(node, "quick", Script((Sleep(2), stated(1_000, 1))), **options)
+    await world.wait(job)
+    assert " of 1.00 USD" in " ".join((await why(job)).split())

@@ -55,10 +55,14 @@ def state_label(state: str, *, paused: bool = False) -> str:
 def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
     names: dict[str, list[str]] = {}
+    batches: list[tuple[str, str]] = []
     for job in processes:
         is_shown = job.outcome or job.paused or job.paused_by_user or job.awaits_gpus
         if job.reason and not is_shown and job.age_ms >= NOTICE_AGE_MS:
             names.setdefault(job.reason, []).append(job.name)
+            batches += [(job.reason, job.name)] * (job.batch is not None)
+    for reason, batch in batches:  # A batch stands for its jobs.
+        names[reason] = [name for name in names[reason] if name.rpartition("-")[0] != batch]
     return {
         reason: f"{first} and {len(rest):,} more are {reason}" if rest else f"{first} is {reason}"
         for reason, (first, *rest) in names.items()

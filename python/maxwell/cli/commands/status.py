@@ -40,7 +40,7 @@ def _describe_gateway(load: GatewayLoad) -> str:
         return text
     text += "; the gateway is the bottleneck and delays model calls"
     if load.longest_wait_ms:
-        text += f" ({load.waiting_requests:,} waiting, for up to {load.longest_wait_ms:,} ms)"
+        text += f" by up to {load.longest_wait_ms:,} ms"
     if load.workers >= load.workers_max:
         text += "; run fewer jobs at once, or add cores or nodes"
     return text

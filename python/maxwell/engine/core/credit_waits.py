@@ -44,4 +44,5 @@ def _remedy(economy: Economy, account: str) -> str:
         return f"add credits with `maxwell account fund {account} ENERGY`"
     if economy.has_default_cap:
         return "stop other jobs"
-    return f"restart the node with a higher {'--power' if economy.has_power_cap else '--budget'}"
+    option = "--power" if economy.has_power_cap else "--budget"
+    return f"restart the node with a higher {option}, or without it"

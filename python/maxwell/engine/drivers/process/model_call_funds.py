@@ -119,6 +119,7 @@ class CallDollars(_CallFunds):
         self._prior_microusd = total(entry.prior.models).cost_microusd
         self._daily = ledger.daily_limits
         self._payer = ledger.grants.payer_of(self._account)
+        self._grants: list[LimitMember] = []
 
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
@@ -137,18 +138,21 @@ class CallDollars(_CallFunds):
                 lambda: None if (free := remaining()) is None else LimitRoom(free),
             )
 
-        members = [
+        self._grants = [
             member(name, partial(grants.own_remaining_microusd, name))
             for name in grants.ancestry(self._account)
         ]
         daily = partial(self._daily.remaining_microusd, self._payer)
-        return [*members, member(f"{self._payer}/day", daily)]
+        return [*self._grants, member(f"{self._payer}/day", daily)]
 
     @property
     def grant_ceiling(self) -> int | None:
-        """The grant's allowance for this process's calls, spent or not; None if unlimited."""
-        room = self._ledger.grants.remaining_microusd(self._account)
-        return None if room is None else max(0, room) + self.reserved + self.spent
+        """The grant's allowance for this process's calls, spent or not; None if unlimited.
+
+        It includes what other jobs have only reserved, most of which they release.
+        """
+        rooms = [room.free + one.held_elsewhere for one in self._grants if (room := one.room())]
+        return max(0, min(rooms)) + self.reserved + self.spent if rooms else None
 
     def daily_shortfall(self, needed: int) -> str:
         """Describes the account's daily limit if it cannot cover `needed` micro-dollars."""
