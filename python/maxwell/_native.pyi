@@ -630,7 +630,7 @@ def transformer_verify_embedding(
 ) -> None: ...
 def outline_history(
     data: bytes, key: str, words: str, complexity_max: int
-) -> tuple[bytes, list[tuple[int, bool]], int, int] | None:
+) -> tuple[bytes, list[tuple[int, bool]], int, int, int] | None:
     """Locates the elements of the array under `key` in a JSON object, which it validates.
 
     An element is notable if it may contain one of the space-separated `words`. Returns None if the
@@ -639,7 +639,7 @@ def outline_history(
     - each element's start and end, as native 32-bit integers;
     - for each notable element and each run of others, the index of its end and whether it is one;
     - the size of the others as compact JSON, each with a comma;
-    - the object's complexity.
+    - the object's complexity, and the part of it that is in those others.
     """
 
 @final

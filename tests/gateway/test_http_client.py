@@ -15,9 +15,10 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from maxwell.gateway.connections import DescriptorPool
-from maxwell.gateway.http_client import pacing
+from maxwell.gateway.http_client import connection, pacing
 from maxwell.gateway.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.http_client.pool import IdleLimits, UpstreamPool
+from maxwell.util.fdio import wait_readable
 from support.certificates import server_tls_context
 from support.program import HANG_S
 
@@ -146,10 +147,11 @@ def test_every_framing_gives_the_body_however_it_is_split(rig, reply):
     ],
     ids=range(8),
 )
-def test_broken_response_is_an_error_and_is_not_requested_again(rig, reply, kind):
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_broken_response_is_an_error_and_is_not_requested_again(rig, reply, kind, scheme):
     @rig
     async def _(r):
-        url = await r.provider([OK], [reply, None], [OK])
+        url = await r.provider([OK], [reply, None], [OK], scheme=scheme)
         await r.fetch(url)
         with pytest.raises(ProviderError) as caught:
             await r.fetch(url)
@@ -190,8 +192,32 @@ def test_connections_are_dropped_before_the_server_would_close_them():
     assert limits.limit_s(("https", "a", 443, URL("http://proxy")), "") == 4
     limits.on_closed(origin, 10)
     assert (limits.limit_s(origin, ""), limits.limit_s(("https", "b", 443, None), "")) == (9, 55)
-    limits.on_closed(origin, 0)
-    assert limits.limit_s(origin, "") == 4
+    limits.on_closed(origin, 0.5)
+    assert limits.limit_s(origin, "") == 0.25
+
+
+def test_request_that_a_closing_tls_server_has_not_read_is_sent_again(rig, monkeypatch):
+    monkeypatch.setattr(connection, "_RESET_DELAY_S", 1)
+
+    def serve(listener, context):
+        for is_closing in (True, False):
+            with context.wrap_socket(listener.accept()[0], server_side=True) as client:
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                client.recv(65_536)
+                client.sendall(OK)
+                if is_closing:
+                    wait_readable(client, timeout_s=HANG_S)
+                    client.settimeout(0)
+                    with suppress(OSError):  # It sends its alert, and stops at the first record.
+                        client.unwrap()
+
+    @rig
+    async def _(r):
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            url = URL(f"https://localhost:{listener.getsockname()[1]}")
+            serving = asyncio.create_task(asyncio.to_thread(serve, listener, r.server_tls))
+            assert (await r.fetch(url), await r.fetch(url, bytes(20_000))) == (b"ok", b"ok")
+            await serving
 
 
 def test_response_before_a_corrupt_record_is_kept(rig):

@@ -10,7 +10,7 @@ from itertools import pairwise
 import msgspec
 import pytest
 
-from maxwell.gateway import response_reader, stream_parser
+from maxwell.gateway import large_requests, response_reader, stream_parser
 from maxwell.gateway.billing_ipc import Provider
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.job_limits import BufferPool, JobLimits
@@ -144,6 +144,27 @@ def test_long_strings_end_where_the_decoder_ends_them():
 def test_provider_cannot_read_duplicate_keys_differently(rest):
     fast, slow = parsed_both_ways(CHAT, b'{"model": "m", %b}' % rest)
     assert msgspec.json.encode(fast.body) == msgspec.json.encode(slow.body)
+
+
+def test_thousands_of_steps_need_no_child_process(monkeypatch):
+    monkeypatch.setattr(large_requests, "offload", None)
+    call = {"id": "a", "type": "function", "function": {"name": "read", "arguments": "{}"}}
+    step = [{"role": "assistant", "tool_calls": [call]}, {"role": "tool", "content": "ok"}]
+    with session(50_000_000) as run:
+        assert run.call("chat", maximum=10, messages=step * 3_000).status_code == 200
+
+
+def test_loop_detection_skips_a_message_that_is_too_dear_to_decode():
+    messages = [{"role": "assistant", "content": "a"}, {"content": [[]] * 20_000}]
+    fast, _ = parsed_both_ways(CHAT, json.dumps({"model": "m", "messages": messages}).encode())
+    assert [fast.history.message(index) for index in (0, 1)] == [messages[0], None]
+
+
+def test_half_a_character_is_named_as_the_cause():
+    with pytest.raises(Refusal, match="half of a surrogate pair"):
+        parse_request(CHAT, rb'{"model": "cut \ud83d"}')
+    with pytest.raises(Refusal, match="truncated"):
+        parse_request(CHAT, rb'{"model": "\ud83d\ude00 \\ud83d"')
 
 
 def test_longer_history_finds_the_digest_of_its_prefix():

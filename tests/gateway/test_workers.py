@@ -178,6 +178,16 @@ def test_pipelined_requests_are_answered_in_order(provider):
             assert engine.run(stream.read).count(b"HTTP/1.1 200") == 2
 
 
+def test_stream_to_an_http_1_0_client_ends_with_the_connection(provider):
+    with running(ThreadProcess(), provider) as engine:
+        job, body = engine.job(), json.dumps(BODY | {"stream": True})
+        head = f"POST {CHAT} HTTP/1.0\r\nconnection: keep-alive\r\nx-api-key: {job.key}\r\n"
+        client = engine.connect().sock
+        client.sendall(f"{head}content-length: {len(body)}\r\n\r\n{body}".encode())
+        with client.makefile("rb") as stream:
+            assert engine.run(stream.read).endswith(b"data: [DONE]\n\n")
+
+
 def worker(percent, jobs=(), now=0):
     load = WorkerLoad(len(jobs), dict.fromkeys(jobs, now))
     for _ in range(3):

@@ -28,6 +28,8 @@ pub struct Outline {
     pub messages: Vec<Message>,
     /// The cost of decoding the whole request, in units of one number.
     pub complexity: usize,
+    /// The part of it that is in messages that need no decoding.
+    pub undecoded_complexity: usize,
 }
 
 impl Outline {
@@ -73,7 +75,11 @@ pub fn outline(data: &[u8], key: &[u8], words: &[&[u8]], complexity_max: usize) 
     })?;
     scanner.skip_space();
     let messages = found.filter(|messages| !messages.is_empty() && scanner.at == data.len())?;
-    Some(Outline { messages, complexity: scanner.complexity })
+    Some(Outline {
+        messages,
+        complexity: scanner.complexity,
+        undecoded_complexity: scanner.undecoded_complexity,
+    })
 }
 
 #[derive(Default)]
@@ -83,6 +89,7 @@ struct Scanner<'a> {
     complexity_max: usize,
     at: usize,
     complexity: usize,
+    undecoded_complexity: usize,
     /// White space and needless escapes since the start of the current message.
     excess_bytes: usize,
     must_decode: bool,
@@ -92,11 +99,13 @@ impl<'a> Scanner<'a> {
     fn history(&mut self) -> Option<Vec<Message>> {
         let mut messages = Vec::new();
         self.container(b'[', b']', |scanner| {
-            let start = scanner.at;
+            let (start, complexity) = (scanner.at, scanner.complexity);
             (scanner.excess_bytes, scanner.must_decode) = (0, false);
             scanner.value(2)?;
             let compact_bytes = scanner.at - start - scanner.excess_bytes;
             let compact_bytes = (!scanner.must_decode).then_some(compact_bytes);
+            scanner.undecoded_complexity +=
+                compact_bytes.map_or(0, |_| scanner.complexity - complexity);
             messages.push(Message { span: start..scanner.at, compact_bytes });
             Some(())
         })?;

@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-type Outline<'py> = (Bound<'py, PyBytes>, Vec<(usize, bool)>, usize, usize);
+type Outline<'py> = (Bound<'py, PyBytes>, Vec<(usize, bool)>, usize, usize, usize);
 
 #[pyfunction]
 pub(crate) fn outline_history<'py>(
@@ -23,7 +23,13 @@ pub(crate) fn outline_history<'py>(
         bounds.extend(u32::try_from(position).ok()?.to_ne_bytes());
     }
     let runs = found.runs().collect();
-    Some((PyBytes::new(py, &bounds), runs, found.undecoded_bytes(), found.complexity))
+    Some((
+        PyBytes::new(py, &bounds),
+        runs,
+        found.undecoded_bytes(),
+        found.complexity,
+        found.undecoded_complexity,
+    ))
 }
 
 /// The form of a stream event.

@@ -55,14 +55,15 @@ async def timeout_when_abandoned(
     poll_s = timeout_s / _POLLS_PER_TIMEOUT or _DISCONNECT_POLL_S
     async with asyncio.timeout(None) as scope:
 
-        def check() -> None:
+        def check(again: Callable[..., None]) -> None:
+            # A closure that named itself would keep the request until the next full collection.
             nonlocal timer
             if silent_s() >= timeout_s and is_disconnected(request):
                 scope.reschedule(0)
             else:
-                timer = loop.call_later(poll_s, check)
+                timer = loop.call_later(poll_s, again, again)
 
-        timer = loop.call_later(timeout_s + poll_s, check)
+        timer = loop.call_later(timeout_s + poll_s, check, check)
         try:
             yield
         finally:

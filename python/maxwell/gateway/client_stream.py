@@ -44,6 +44,8 @@ class ClientStream:
 
     async def open(self) -> None:
         """Sends the response headers."""
+        if self._request.version < aiohttp.HttpVersion11:
+            self.response.force_close()  # Nothing else marks the end.
         await self._run_or_abort(self.response.prepare(self._request))
         self._is_chunked = self.response.headers.get("Transfer-Encoding") == "chunked"
 

@@ -29,10 +29,14 @@ class BufferPool:
     """The memory for all jobs' bodies.
 
     A job may hold no more than remains free, so jobs with large bodies leave room for the others.
+
+    Attributes:
+        offloading_jobs: the jobs that have, or wait for, a child process to decode a body.
     """
 
     def __init__(self) -> None:
         self.free_bytes = POOL_BYTES
+        self.offloading_jobs = 0
 
     def shrink(self) -> None:
         """Lowers the limit to that of an added worker, so that all of them fit in memory."""

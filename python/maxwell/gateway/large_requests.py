@@ -79,10 +79,14 @@ async def parse_body(
 
 async def with_body(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:
     """Calls `work` with a request whose `body` is complete; see `offload` for its restrictions."""
-    if request.history is not None:
+    if request.history is None:
+        return await with_history(request, work)
+
+    def decode_and_work() -> _Result:
         body = msgspec.json.decode(msgspec.json.encode(request.body))
-        request = replace(request, body=body, history=None)
-    return await with_history(request, work)
+        return work(replace(request, body=body, history=None))
+
+    return await offload(decode_and_work) if request.history.is_large else decode_and_work()
 
 
 async def with_history(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:

@@ -37,6 +37,8 @@ _TEMPLATE_TOKENS: Final = 64
 """The usual size of a chat template. Claude's instructions for tools need `HIDDEN_TOKENS`."""
 _PROSE_BYTES: Final = b"abcdefghijklmnopqrstuvwxyz "
 _PROSE_BYTES_PER_TOKEN: Final = 3
+_PAIR_OR_BACKSLASH: Final = re.compile(rb"\\(?:\\|(?i:ud[89ab]..\\ud[c-f]..))")
+_LONE_SURROGATE: Final = re.compile(rb"\\u[dD][89a-fA-F]")
 _LONG_WORD: Final = re.compile(rb"(?<![\w+/=-])[\w+/=-]{256,}")
 
 
@@ -162,7 +164,10 @@ def parse_request(
         else:
             body, text, undecoded_bytes = history.decode_request()
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise Refusal("request", f"the request is not a JSON object: {error}") from error
+        cause = str(error)
+        if _LONE_SURROGATE.search(_PAIR_OR_BACKSLASH.sub(b"", data)):
+            cause = "a string has half of a surrogate pair, as if it was cut within a character"
+        raise Refusal("request", f"the request is not a JSON object: {cause}") from error
     name = model or body.get("model")
     if not isinstance(name, str) or not name or not name.isprintable():
         raise Refusal("request", "the request names no model")

@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 INLINE_BYTES_MAX: Final = 2 << 20
 INLINE_COMPLEXITY_MAX: Final = 100_000
 """Processing a body at either limit takes about as long as forking a few children."""
+CHILDREN_MAX: Final = 4
 _NICENESS: Final = 10
 
 _Result = TypeVar("_Result")
-_children: Final = ThreadPoolExecutor(4)
+_children: Final = ThreadPoolExecutor(CHILDREN_MAX)
 """Each thread waits for one child. A job uses one at a time, so jobs take turns."""
 
 
@@ -59,8 +60,13 @@ async def offload(work: Callable[[], _Result]) -> _Result:
     Raises:
         Refusal: the child was killed.
     """
-    async with current_job().offloading:
-        return await asyncio.get_running_loop().run_in_executor(_children, _call_in_child, work)
+    job = current_job()
+    async with job.offloading:
+        job.pool.offloading_jobs += 1
+        try:
+            return await asyncio.get_running_loop().run_in_executor(_children, _call_in_child, work)
+        finally:
+            job.pool.offloading_jobs -= 1
 
 
 def _call_in_child(work: Callable[[], _Result]) -> _Result:

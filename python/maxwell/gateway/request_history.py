@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell._native import outline_history
+from maxwell.gateway.json_values import complexity
 from maxwell.gateway.offload import INLINE_BYTES_MAX, INLINE_COMPLEXITY_MAX
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
+
+_SCANNED_COMPLEXITY_MAX: Final = 10 * INLINE_COMPLEXITY_MAX
 
 
 class EncodedHistory:
@@ -22,17 +25,19 @@ class EncodedHistory:
 
     Attributes:
         key: the request's key for them.
-        complexity: the cost of decoding the whole request.
+        complexity: the cost of `decode_request`.
+        is_large: whether only a child process may decode all of them.
     """
 
-    __slots__ = ("_bounds", "_data", "_request", "_runs", "_undecoded_bytes", "complexity", "key")
-
     def __init__(
-        self, data: bytes, key: str, outline: tuple[bytes, list[tuple[int, bool]], int, int]
+        self, data: bytes, key: str, outline: tuple[bytes, list[tuple[int, bool]], int, int, int]
     ) -> None:
-        bounds, self._runs, self._undecoded_bytes, self.complexity = outline
+        bounds, self._runs, self._undecoded_bytes, total, undecoded = outline
+        self.complexity: Final = total - undecoded
+        self.is_large: Final = total > INLINE_COMPLEXITY_MAX
         self._request, self._data = data, memoryview(data)
         self._bounds = memoryview(bounds).cast("I")
+        self._complexity_left = INLINE_COMPLEXITY_MAX
         self.key: Final = key
 
     @classmethod
@@ -40,8 +45,9 @@ class EncodedHistory:
         """Returns None unless `data` is valid, has messages and needs no child process."""
         if not key or len(data) > INLINE_BYTES_MAX:
             return None
-        outline = outline_history(data, key, notable_words, INLINE_COMPLEXITY_MAX)
-        return None if outline is None else cls(data, key, outline)
+        outline = outline_history(data, key, notable_words, _SCANNED_COMPLEXITY_MAX)
+        history = None if outline is None else cls(data, key, outline)
+        return history if history and history.complexity <= INLINE_COMPLEXITY_MAX else None
 
     def __len__(self) -> int:
         return len(self._bounds) // 2
@@ -55,8 +61,11 @@ class EncodedHistory:
         return self._data[self._bounds[max(0, 2 * start - 1)] : self._bounds[2 * end - 1]]
 
     def message(self, index: int) -> object:
-        """Decodes one message."""
-        return msgspec.json.decode(self.text(index, index + 1))
+        """Decodes one message. Returns None once a large history's have cost too much."""
+        text = self.text(index, index + 1)
+        if self.is_large:
+            self._complexity_left -= complexity(bytes(text))
+        return msgspec.json.decode(text) if self._complexity_left >= 0 else None
 
     def encoded(self, value: object) -> msgspec.Raw:
         """Encodes another part of the request, in the request's own memory if it is the same."""

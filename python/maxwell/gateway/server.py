@@ -38,6 +38,7 @@ from maxwell.gateway.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.job_limits import BufferPool
 from maxwell.gateway.job_server import JobServer, Shared, invalid_key
 from maxwell.gateway.load_meter import WINDOW_S, LoadMeter
+from maxwell.gateway.offload import CHILDREN_MAX
 from maxwell.gateway.published_rates import load
 from maxwell.gateway.routes import find_route
 from maxwell.gateway.turns import Turns
@@ -209,7 +210,9 @@ class Server:
 
     def _report_load(self, busy_percent: int) -> None:
         turns = self._shared.turns
-        report = Load(busy_percent, len(turns), round(turns.longest_wait_s * 1_000))
+        queued = max(0, self._shared.buffers.offloading_jobs - CHILDREN_MAX)
+        wait_ms = round(turns.longest_wait_s * 1_000)
+        report = Load(100 if queued else busy_percent, len(turns) + queued, wait_ms)
         turns.longest_wait_s = 0
         if not self._channel.is_blocked:
             self._channel.send(NO_JOB, report)

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.http_client.tls import TlsSession
 
 _UNACKNOWLEDGED_MS_MAX: Final = 20_000
+_RESET_DELAY_S: Final = 0.05
+"""How long a reset may trail the end of TLS."""
 _READ_BYTES: Final = 1 << 16
 _WRITE_BYTES: Final = 1 << 19
 """The most that is encrypted at once, so that a large body does not block the event loop."""
@@ -45,7 +47,7 @@ class ProviderConnection:
         """Encrypted bytes for which the socket had no room."""
         self._is_writing = False
         self._written_bytes = 0
-        self._has_paused = False
+        self._is_reused = self._has_paused = self._is_answered = False
         self._received = b""
         self._has_ended = False
         self._error: OSError | None = None
@@ -75,6 +77,7 @@ class ProviderConnection:
             timeout_ms = _UNACKNOWLEDGED_MS_MAX * has_paused
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
         self._has_paused, self._written_bytes = has_paused, 0
+        self._is_reused, self._is_answered = True, False
 
     def send(self, head: bytes, body: bytes) -> None:
         """Starts to write a request."""
@@ -152,7 +155,20 @@ class ProviderConnection:
         data, self._received = self._received, b""
         if data and self.receiver is not None:
             self.receiver.on_data(data)
-        if self._has_ended and (receiver := self.receiver) is not None:
+            self._is_answered = True
+        if not self._has_ended or self.receiver is None:
+            return
+        if self._is_reused and not self._is_answered and self._has_tls_closed():
+            self.read_with(None)
+            self._loop.call_later(_RESET_DELAY_S, self._end)
+        else:
+            self._end()
+
+    def _has_tls_closed(self) -> bool:
+        return self._error is None and any(session.is_closed for session in self._sessions)
+
+    def _end(self) -> None:
+        if (receiver := self.receiver) is not None:
             is_lost = self._is_request_lost()
             self.close()
             receiver.on_end(self._error, is_delivered=not is_lost)
@@ -168,6 +184,11 @@ class ProviderConnection:
         if self.is_sending:
             return True
         try:
+            # A server that ends TLS in order, and then resets, has closed with unread data.
+            if self._has_tls_closed() and self._socket.getsockopt(
+                socket.SOL_SOCKET, socket.SO_ERROR
+            ):
+                return True
             answer = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
         except OSError:
             return False

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
-_PERIOD_S: Final = 0.018
+_PERIOD_S: Final = 0.019
 """How often more streams are read, unless that would take over half of the time."""
 
 

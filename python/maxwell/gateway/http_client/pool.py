@@ -28,7 +28,7 @@ _KEEPALIVE_S: Final = 55.0
 _SAFE_KEEPALIVE_S: Final = 4.0
 """Few servers close sooner. A proxy gets this, because it hides whether a request has arrived."""
 _MARGIN_S: Final = 1.0
-_REMEMBERED_S: Final = 600.0
+_REMEMBERED_LIMITS: Final = 30
 _ORIGINS_MAX: Final = 1_000
 _STATED_TIMEOUT: Final = re.compile(r"timeout=(\d{1,6})")
 _IDEMPOTENT: Final = frozenset({"GET", "HEAD", "DELETE"})
@@ -50,14 +50,15 @@ class IdleLimits:
         if time.monotonic() < until:
             limit_s = min(limit_s, observed_s)
         stated = _STATED_TIMEOUT.search(keep_alive)
-        return min(limit_s, int(stated[1]) - _MARGIN_S) if stated else limit_s
+        return min(limit_s, _before(int(stated[1]))) if stated else limit_s
 
     def on_closed(self, origin: _Origin, idle_s: float) -> None:
         """Records that a server has closed an idle connection."""
         if len(self._observed) >= _ORIGINS_MAX:
             self._observed.clear()
-        limit_s = max(_SAFE_KEEPALIVE_S, idle_s - _MARGIN_S)
-        self._observed[origin] = limit_s, time.monotonic() + _REMEMBERED_S
+        # A close soon after a response may be an accident, so it is soon forgotten.
+        remembered_s = _REMEMBERED_LIMITS * max(idle_s, _MARGIN_S)
+        self._observed[origin] = _before(idle_s), time.monotonic() + remembered_s
 
 
 class UpstreamPool:
@@ -169,6 +170,11 @@ class _Idle:
         del pool.idle[self._origin][self], pool.descriptors.spare[self]
         pool.descriptors.free += 1
         self._timer.cancel()
+
+
+def _before(close_s: float) -> float:
+    """Returns when to drop a connection that its server would close at `close_s`."""
+    return max(close_s - _MARGIN_S, close_s / 2)
 
 
 def _request_head(

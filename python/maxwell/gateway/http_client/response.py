@@ -256,7 +256,7 @@ class _Message:
 
     def feed(self, data: bytes) -> bytes:
         self._parser.feed_data(data)
-        return self.take_body()
+        return self._body.pop() if len(self._body) == 1 else self.take_body()
 
     def take_body(self) -> bytes:
         body = b"".join(self._body)
