@@ -29,6 +29,7 @@ BENCHES: Final = (
     "command",
     "node",
     "agents",
+    "active_agents",
     "multicore",
     "schedulers",
     "microvm",
@@ -65,6 +66,7 @@ separate tables.
 """
 
 BY_NAME_ONLY: Final = {
+    "active_agents",
     "cluster_scale",
     "cluster_simulation",
     "heat_scenarios",

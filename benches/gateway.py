@@ -8,8 +8,6 @@ Client, purse owner, gateway and provider are separate local processes. Direct a
 alternate on persistent connections; results are medians and p99. The first event is timed while the
 provider withholds the second.
 
-It also measures the gateway's CPU time for each call of an agent with a 100,000-token history.
-
 `python benches/gateway.py [--smoke]`
 """
 
@@ -17,7 +15,6 @@ from __future__ import annotations
 
 import json
 import multiprocessing
-import random
 import time
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from typing import TYPE_CHECKING
@@ -46,11 +43,6 @@ ADDED_TIMES_DIRECT = 4
 LOWERED_TIMES_DIRECT = 3
 """Keeps the overhead below 5 ms on a machine where a direct call takes 1.5 ms."""
 UNAFFORDABLE = {"max_completion_tokens": 10**10}
-
-LONG_CALLS = 100
-HISTORY_STEPS = 200
-STEP_WORDS = 400
-"""About 500 tokens, at four characters each."""
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -124,25 +116,6 @@ def run_client(routes: dict[str, tuple[str, str]], calls: int, pipe: Connection)
     pipe.send(latencies)
 
 
-def run_agent(address: str, key: str, calls: int, pipe: Connection) -> None:
-    """Continues a long conversation by one tool call and its result in each request."""
-    rng = random.Random(0)
-    words = ["self", "None", "path", "line", "1024", "def", "else:", "item\n"]
-    messages: list[dict[str, object]] = [{"role": "user", "content": "Fix the failing test."}]
-    body = {"model": "gpt-4.1", "messages": messages, "max_completion_tokens": 100}
-    with httpx2.Client(timeout=60, headers={"authorization": f"Bearer {key}"}) as client:
-        for number in range(-HISTORY_STEPS, WARM_CALLS + calls):
-            function = {"name": "read", "arguments": json.dumps({"path": f"{number}.py"})}
-            call = {"id": f"call_{number}", "type": "function", "function": function}
-            text = " ".join(rng.choices(words, k=STEP_WORDS))
-            messages.append({"role": "assistant", "tool_calls": [call]})
-            messages.append({"role": "tool", "tool_call_id": call["id"], "content": text})
-            if number >= 0:
-                del messages[1:3]
-                client.post(address + PATH, json=body).raise_for_status()
-    pipe.send(None)
-
-
 def cpu_ms_per_call(gateway: Gateway, receiver: Connection) -> float:
     """Serves a client until it reports, and returns the gateway's CPU time after the warm-up."""
     process, warm = gateway.process, (0, 0)
@@ -177,20 +150,10 @@ def main() -> None:
     cpu_ms = cpu_ms_per_call(gateway, receiver)
     latencies = receiver.recv()
     client.join()
-    gateway = Gateway(process, Purse(None, 1_000_000_000))
-    variables = gateway.start({"OPENAI_BASE_URL": direct, "OPENAI_API_KEY": "key"})
-    route = (variables["OPENAI_BASE_URL"], variables["OPENAI_API_KEY"])
-    calls = 3 if options.smoke else LONG_CALLS
-    client = spawn.Process(target=run_agent, args=(*route, calls, sender))
-    client.start()
-    long_cpu_ms = cpu_ms_per_call(gateway, receiver)
-    client.join()
     process.close()
     provider.terminate()
     provider.join()
-    emit("gateway.cpu_per_call", cpu_ms, "ms", what="gateway CPU time per call")
-    what = "gateway CPU time per call with a 100,000-token history"
-    emit("gateway.cpu_per_long_call", long_cpu_ms, "ms", what=what)
+    emit("gateway.cpu_per_call", cpu_ms, "ms", what="gateway CPU time per small call")
     for what, times in (
         ("call", ADDED_TIMES_DIRECT),
         ("first event", ADDED_TIMES_DIRECT),

@@ -16,6 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 EXTENDED = {
+    "active_agents",
     "agents",
     "batch",
     "cluster",
@@ -44,7 +45,7 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["agents", "batch"]
+    names = ["active_agents", "agents", "batch"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]

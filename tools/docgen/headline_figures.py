@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 ROWS: Final = (
     ("command", "command_cpu_added", "CPU time added to a command", "with GNU `timeout`"),
-    ("gateway", "gateway.adds_to_call_p50", "Latency added to a model call, p50",
-     "for a direct call to a local mock"),
+    ("active_agents", "active_agents.openai.cpu", "CPU time of a streamed model call",
+     "with nginx"),
     ("node", "node_latency_p50", "Submit and start a Wasm job, p50", "to run `true`"),
     ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
      "with a `BTreeMap`"),
