@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import aiohttp
 
+from maxwell.gateway.connections import Connection
 from maxwell.gateway.job_limits import is_disconnected
 
 if TYPE_CHECKING:
@@ -25,16 +26,11 @@ class ClientStream:
         self._request = request
         self.response = response
         self._transport = request.transport
+        connection = request.protocol
+        assert isinstance(connection, Connection)
+        self.connection: Final = connection
         self._is_chunked = False
         self._disconnected_at: float | None = None
-
-    @property
-    def is_ready(self) -> bool:
-        """Whether the client is connected, and its socket has taken everything so far."""
-        transport = self._transport
-        return not (
-            transport is None or transport.is_closing() or transport.get_write_buffer_size()
-        )
 
     @property
     def disconnected_s(self) -> float:
@@ -62,7 +58,7 @@ class ClientStream:
             self.abort()
             return
         self.send(data)
-        if not self.is_ready:
+        if not self.connection.is_writable:
             await self._run_or_abort(self._request.writer.drain())
 
     async def close(self) -> None:

@@ -66,6 +66,9 @@ class Connection(web.RequestHandler):
 
     Args:
         received: the bytes that another worker has already read from it.
+
+    Attributes:
+        is_writable: whether the client is connected, and keeps up with what is sent.
     """
 
     def __init__(self, server: web.Server, group: ConnectionGroup, received: bytes = b"") -> None:
@@ -78,6 +81,7 @@ class Connection(web.RequestHandler):
         )
         self.group = group
         self.lost = asyncio.Event()
+        self.is_writable = True
         self._stream: asyncio.Transport | None = None
         self._is_aborted = False
         self._response: web.StreamResponse | None = None
@@ -112,9 +116,18 @@ class Connection(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._stream = None
+        self.is_writable = False
         self.lost.set()
         self.group.discard(self)
         super().connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self.is_writable = False
+        super().pause_writing()
+
+    def resume_writing(self) -> None:
+        self.is_writable = True
+        super().resume_writing()
 
     def data_received(self, data: bytes) -> None:
         self.group.pool.idle.pop(self, None)

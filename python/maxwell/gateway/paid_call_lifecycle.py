@@ -259,10 +259,14 @@ class Call:
     async def _relay_events(
         self, reply: Response, client: ClientStream, reader: StreamReader
     ) -> None:
-        write_last, send = reply.stream_poller.write_last, client.send
+        write_last, send, connection = (
+            reply.stream_poller.write_last,
+            client.send,
+            client.connection,
+        )
 
         def relay_text(data: bytes) -> bytes:
-            if not client.is_ready:
+            if not connection.is_writable:
                 return data
             forwarded, rest = reader.feed_text(data)
             write_last(send, forwarded)

@@ -71,6 +71,7 @@ class StreamReader:
         self._redactor = redactor
         self._tracker = UsageTracker(api, hides=parsed.hides_usage)
         self._template: EventTemplate | None = None
+        self._is_within_event = False
         self._is_binary = content_type == aws_event_stream.CONTENT_TYPE
         output.on_stream()
 
@@ -81,7 +82,7 @@ class StreamReader:
 
     def feed_text(self, chunk: bytes) -> tuple[bytes, bytes]:
         """Returns the bytes to forward for the events that need no decoding, and the rest."""
-        if self._template is None or not self._events.is_between_events:
+        if self._template is None or self._is_within_event:
             return b"", chunk
         size_bytes, text_bytes, forwarded = self._template.match_run(chunk)
         if size_bytes:
@@ -103,6 +104,7 @@ class StreamReader:
             release_bytes(len(event))
             if len(forwarded) % _EVENTS_PER_TURN == 0:
                 await asyncio.sleep(0)
+        self._is_within_event = not self._events.is_between_events
         return b"".join(forwarded)
 
     async def finish(self) -> bytes:

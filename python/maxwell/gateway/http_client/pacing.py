@@ -11,8 +11,10 @@ if TYPE_CHECKING:
 
 _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
-_PERIOD_S: Final = 0.019
-"""How often more streams are read, unless that would take over half of the time."""
+_PERIOD_S: Final = 0.021
+"""How often more streams are read, unless that takes over half of the time. A chunk may be delayed
+by 25 ms.
+"""
 
 
 class PacedSocket(Protocol):
