@@ -60,7 +60,8 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
         is_shown = job.outcome or job.paused or job.paused_by_user or job.awaits_gpus
         if job.reason and not is_shown and job.age_ms >= NOTICE_AGE_MS:
             names.setdefault(job.reason, []).append(job.name)
-            batches += [(job.reason, job.name)] * (job.batch is not None)
+            if job.batch:
+                batches.append((job.reason, job.name))
     for reason, batch in batches:  # A batch stands for its jobs.
         names[reason] = [name for name in names[reason] if name.rpartition("-")[0] != batch]
     return {
