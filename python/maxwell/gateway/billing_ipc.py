@@ -266,7 +266,7 @@ class Released(msgspec.Struct, tag="released"):
     """The reply to `Release`."""
 
     state: bytes
-    """What the worker has learned from the job's calls. Only workers decode it."""
+    """The job's conversations and caches. Only workers decode them."""
 
 
 class Load(msgspec.Struct, tag="load", frozen=True):

@@ -51,7 +51,7 @@ class _Wait(NamedTuple):
     limit: SharedLimit | None = None
     """The limit at which to queue; None if the call waits only for its own job's calls."""
     need: int = 0
-    """What the call needs of that limit."""
+    """The amount that the call needs of that limit."""
 
 
 class _BudgetCalls:
@@ -261,7 +261,7 @@ class CallAdmission:
         """Returns where a call waits for `amount`, or None if it has nothing to wait for."""
         purse = self._purses[request.purse]
         free = available(purse)
-        # What the call could reserve if the other jobs had no calls in flight.
+        # The funds available to the call if the other jobs had no calls in flight.
         alone = list(free)
         if limits:
             own = self._owner.own_room()

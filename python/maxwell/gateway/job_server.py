@@ -57,7 +57,7 @@ _State: TypeAlias = tuple[int, Conversations, dict[str, Learned]]
 
 
 class Shared(NamedTuple):
-    """What the jobs of a gateway worker have in common.
+    """The resources that the jobs of a gateway worker share.
 
     Attributes:
         tls: returns the context that verifies providers' certificates.

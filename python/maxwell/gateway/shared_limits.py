@@ -34,7 +34,7 @@ class Ticket(NamedTuple):
 
 
 class LimitRoom(NamedTuple):
-    """What one job may reserve under a shared limit."""
+    """The funds that one job may reserve under a shared limit."""
 
     free: int
     """The part that other jobs may reserve as well. Negative if the limit is exceeded."""
@@ -72,7 +72,7 @@ class SharedLimit:
         self._needs: dict[Ticket, int] = {}
         self._by_need: list[tuple[int, Ticket]] = []
         self._loans: dict[Hashable, int] = {}
-        """What each call holds that has overtaken the first in this round."""
+        """The reservation of each call that has overtaken the first in this round."""
         self._lent = 0
         self._is_last_round = False
         self._large_call: tuple[Hashable, int] | None = None

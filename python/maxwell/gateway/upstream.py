@@ -72,7 +72,7 @@ class ModelFacts(msgspec.Struct):
 
 
 class Learned(msgspec.Struct):
-    """What a provider's responses have shown. It moves with the job to another worker."""
+    """The caches of one provider, which move with the job to another worker."""
 
     facts: dict[str, ModelFacts] = {}
     missing_paths: set[str] = set()

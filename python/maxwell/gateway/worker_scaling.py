@@ -29,7 +29,7 @@ _IDLE: Final = Load(0)
 
 @dataclass(eq=False)
 class WorkerLoad:
-    """What is known about one worker's load.
+    """One worker's load reports and jobs.
 
     Attributes:
         active_at: when each of its jobs last made a call.

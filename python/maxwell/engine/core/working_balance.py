@@ -32,7 +32,7 @@ class WorkingBalance(NamedTuple):
     """The range of a job's balance."""
 
     base_credits: int
-    """What the job can spend before the engine reacts."""
+    """The amount that the job can spend before the engine reacts."""
     full_credits: int
     """The balance at which the job bids as one with unspent `funds` does."""
 

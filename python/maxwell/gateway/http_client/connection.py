@@ -23,7 +23,7 @@ _WRITE_BYTES: Final = 1 << 19
 
 
 class Receiver(Protocol):
-    """What a connection reports to: a response, or the pool while it is idle."""
+    """The consumer of a connection's data: a response, or the pool while it is idle."""
 
     def on_data(self, data: bytes, /) -> None: ...
 
