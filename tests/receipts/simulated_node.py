@@ -59,7 +59,7 @@ class MemoryStore:
         self._tables: dict[str, MemoryTable] = {}
         self._after: list[Callable[[], None]] = []
 
-    def table(self, name: str, kind: Any) -> Any:
+    def table(self, name: str, kind: Any, *, block_bytes: int = 1) -> Any:
         table = self._tables[name] = MemoryTable(kind, self.disk.setdefault(name, {}))
         return table
 
