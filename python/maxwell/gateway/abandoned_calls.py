@@ -6,7 +6,7 @@ import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.connections import Connection
+from maxwell.gateway.connections import connection_of
 from maxwell.gateway.job_limits import is_disconnected
 
 if TYPE_CHECKING:
@@ -35,9 +35,7 @@ async def close_when_abandoned(
     request: web.BaseRequest, reply: Response, reader: StreamReader
 ) -> None:
     """Closes the provider's stream after the client's, unless only its usage remains."""
-    connection = request.protocol
-    assert isinstance(connection, Connection)
-    await connection.lost.wait()
+    await connection_of(request).lost.wait()
     await asyncio.sleep(_LAST_EVENTS_S)
     if not reader.state.finished:
         reply.close()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import aiohttp
 
-from maxwell.gateway.connections import Connection
+from maxwell.gateway.connections import connection_of
 from maxwell.gateway.job_limits import is_disconnected
 
 if TYPE_CHECKING:
@@ -26,9 +26,7 @@ class ClientStream:
         self._request = request
         self.response = response
         self._transport = request.transport
-        connection = request.protocol
-        assert isinstance(connection, Connection)
-        self.connection: Final = connection
+        self.connection: Final = connection_of(request)
         self._is_chunked = False
         self._disconnected_at: float | None = None
 

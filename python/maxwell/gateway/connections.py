@@ -183,6 +183,12 @@ class Connection(web.RequestHandler):
             self._stream.abort()
 
 
+def connection_of(request: web.BaseRequest) -> Connection:
+    """Returns the connection on which a request arrived."""
+    assert isinstance(request.protocol, Connection)
+    return request.protocol
+
+
 class ConnectionGroup:
     """The connections of one job, or the anonymous ones."""
 

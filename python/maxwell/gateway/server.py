@@ -28,7 +28,7 @@ from maxwell.gateway.billing_ipc import (
     Retire,
     Setup,
 )
-from maxwell.gateway.connections import Connection, ConnectionGroup, DescriptorPool
+from maxwell.gateway.connections import Connection, ConnectionGroup, DescriptorPool, connection_of
 from maxwell.gateway.control_channel import ControlChannel
 from maxwell.gateway.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.error_responses import Refusal
@@ -168,8 +168,7 @@ class Server:
         """Serves a request. `owner` is the job whose Unix socket received it, if any."""
         route = find_route(request.method, request.path)
         key = _gateway_key(request) or route.key
-        connection = request.protocol
-        assert isinstance(connection, Connection)
+        connection = connection_of(request)
         connection.begin_request()
         try:
             number = await self._find_job(key) if owner is None else owner

@@ -26,6 +26,12 @@ _PROXY_REPLY_BYTES_MAX: Final = 1 << 16
 _Lookup: TypeAlias = asyncio.Future[list[Any]]
 
 
+def check_url(url: URL, what: str) -> None:
+    """Raises `NotSent` unless the client can connect to a URL. `what` names it in the message."""
+    if url.scheme not in ("http", "https") or not url.raw_host:
+        raise NotSent(f"the {what} is not an http:// or https:// URL")
+
+
 def basic_credentials(url: URL) -> str:
     """Returns the `Authorization` value for the user in a URL; empty if it names none."""
     if url.raw_user is None and url.raw_password is None:
@@ -50,10 +56,9 @@ class Dialer:
         Raises:
             NotSent: the provider or the proxy cannot be reached, or is not trusted.
         """
+        if proxy is not None:
+            check_url(proxy, "proxy")
         peer = origin if proxy is None else proxy
-        if peer.scheme not in ("http", "https") or not peer.raw_host:
-            kind = "address" if proxy is None else "proxy"
-            raise NotSent(f"the {kind} is not an http:// or https:// URL")
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 link = _Link(await self._connect(peer))

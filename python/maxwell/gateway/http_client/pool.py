@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.gateway.http_client.connection import ProviderConnection
-from maxwell.gateway.http_client.dial import Dialer, basic_credentials
+from maxwell.gateway.http_client.dial import Dialer, basic_credentials, check_url
 from maxwell.gateway.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.http_client.response import Response
 
@@ -45,7 +45,7 @@ class IdleLimits:
 
     def limit_s(self, origin: _Origin, keep_alive: str) -> float:
         """Returns how long to keep a connection, given its response's `Keep-Alive` header."""
-        limit_s = _KEEPALIVE_S if origin[-1] is None else min(_KEEPALIVE_S, _SAFE_KEEPALIVE_S)
+        limit_s = _KEEPALIVE_S if origin[-1] is None else _SAFE_KEEPALIVE_S
         observed_s, until = self._observed.get(origin, (0, 0))
         if time.monotonic() < until:
             limit_s = min(limit_s, observed_s)
@@ -180,8 +180,7 @@ def _before(close_s: float) -> float:
 def _request_head(
     method: str, url: URL, headers: CIMultiDict[str], size_bytes: int, proxy: URL | None
 ) -> bytes:
-    if url.scheme not in ("http", "https") or not url.raw_host:
-        raise NotSent("the address is not an http:// or https:// URL")
+    check_url(url, "address")
     target = url.raw_path_qs
     headers.setdefault("Accept", "*/*")
     headers.setdefault("User-Agent", "maxwell")

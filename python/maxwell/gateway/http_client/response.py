@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _HEAD_BYTES_MAX: Final = 1 << 17
 _BUFFERED_BYTES_MAX: Final = 1 << 17
-"""Reading pauses when this much waits for `read`."""
+"""Reading pauses when this much waits for `chunks`."""
 
 
 class Response:
