@@ -46,6 +46,7 @@ SLICE_QUANTA_DEFAULT: Final = 10
 ALL_CORES: Final = 0
 """The value of `ProcessConfig.cores` that requests every core of the node."""
 RETRIES_DEFAULT: Final = 3
+MODEL_WAIT_MAX_NS_DEFAULT: Final = 3_600_000_000_000
 HORIZON_DIVISOR: Final = 4
 """The default bidding horizon is the processes' mean initial balance divided by this value."""
 
@@ -69,6 +70,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Power cap; mutually exclusive with `budget_uj`."""
     budget_uj: int | None = None
     """Energy budget, minted once; mutually exclusive with `power_mw`."""
+    model_power_mw: int | None = None
+    """Cap on the estimated average power of model calls."""
     duration_ns: int | None = None
     """Time limit of the run. None runs until all processes exit."""
     seed: int = 0
@@ -327,6 +330,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Number of jobs in a batch template; otherwise 1, because parsing expands the copies."""
     parallel: int | None = None
     """Maximum number of the batch's jobs that are active at once; None outside a batch."""
+    has_default_parallel: bool = False
+    """Whether the submitter left `parallel` to the node, which may then start fewer jobs."""
     batch: str = ""
     """Name of the batch that the process belongs to."""
     index: int = 0
@@ -362,6 +367,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """What happens when the command's model calls repeat without new information."""
     on_spend_max: OnSpendMax = "refuse"
     """Whether a model call that does not fit in `spend_max` is refused, or pauses the job."""
+    model_wait_max_ns: int = MODEL_WAIT_MAX_NS_DEFAULT
+    """How long a model call may wait for a rate limit; 0 passes the provider's refusals through."""
     fallback_price_microusd: tuple[int, int] | None = None
     """The price of a million input and output tokens of models without a known price."""
     pause_reserve_uj: int | None = None

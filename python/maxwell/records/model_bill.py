@@ -118,7 +118,22 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     started_unix_ns: int = 0
     """When the gateway had received the request."""
     delay_ns: int = 0
-    """How long the call waited for funds; 0 if it did not have to."""
+    """How long the call waited for funds or a rate limit; 0 if it did not have to."""
+    delayed_by: str = ""
+    """The `LimitKind` for which it waited last; empty if it waited only for funds."""
+    retries: int = 0
+    """How often the gateway sent the request again after the provider had declined it."""
+    is_resent: bool = False
+    """Whether this is such a declined attempt, which costs nothing and is not a call of its own."""
+    price_ppm: int = 0
+    """The price at which the call won its turn; 0 if it paid no premium."""
+    premium_credits: int = 0
+    recomputed_tokens: int = 0
+    """Input that the provider processed again, because its cache was lost while the call waited."""
+    recomputed_microusd: int = 0
+    """What that added to the cost."""
+    error: str = ""
+    """The provider's error as `STATUS: MESSAGE`, or why it could not be reached."""
     duration_ns: int = 0
     """The time from `started_unix_ns` to the end of the response."""
     tools: tuple[str, ...] = ()
@@ -172,8 +187,14 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         energy_source: the source of the energy estimate; empty if there is none.
         cost_source: the source of the price; empty if there is none.
         truncated: number of responses that hit an output token limit set by the gateway.
-        delayed: number of calls that waited for funds.
+        delayed: number of calls that waited for funds or a rate limit.
         delay_ns: the total time that they waited.
+        delayed_by: the `LimitKind` that last delayed a call; empty if none has.
+        retries: number of requests that the provider declined and the gateway sent again.
+        premium_credits: what the calls paid for their turns in the auction.
+        recomputed_tokens: input whose prompt cache was lost while a call waited.
+        recomputed_microusd: the part of `cost_microusd` that this added.
+        error: the provider's latest error that a client received.
         estimated: number of cancelled calls, whose output tokens are an estimate.
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
@@ -207,6 +228,12 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     delay_ns: int = 0
     estimated: int = 0
     estimated_microusd: int = 0
+    delayed_by: str = ""
+    retries: int = 0
+    premium_credits: int = 0
+    recomputed_tokens: int = 0
+    recomputed_microusd: int = 0
+    error: str = ""
 
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
@@ -225,7 +252,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, **sums, **texts)
 
 
-_TEXTS: Final = ("energy_source", "cost_source", "refusal")
+_TEXTS: Final = ("energy_source", "cost_source", "refusal", "delayed_by", "error")
 _SUMMED: Final = tuple(
     name for name in ModelBill.__struct_fields__ if name not in {"provider", "model", *_TEXTS}
 )
@@ -246,6 +273,9 @@ class Bill:
 
     def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
         """Adds a call. `cost` is its full cost, and `overrun` is the part that exceeded a limit."""
+        if call.is_resent:
+            self._merge(ModelBill(provider=call.provider, model=call.model, retries=1))
+            return
         unconfirmed = NOTHING if call.counted else cost
         is_cancelled = call.estimated and not call.failed
         self._merge(
@@ -274,6 +304,11 @@ class Bill:
                 delay_ns=call.delay_ns,
                 estimated=int(is_cancelled),
                 estimated_microusd=cost.cost_microusd if is_cancelled else 0,
+                delayed_by=call.delayed_by,
+                premium_credits=call.premium_credits,
+                recomputed_tokens=call.recomputed_tokens,
+                recomputed_microusd=call.recomputed_microusd,
+                error=call.error,
             )
         )
 

@@ -1,0 +1,44 @@
+"""The state of the limits at which model calls wait."""
+
+from __future__ import annotations
+
+from typing import Literal, TypeAlias
+
+import msgspec
+
+LimitKind: TypeAlias = Literal[
+    "requests", "tokens", "input_tokens", "output_tokens", "slots", "overload", "power"
+]
+"""What a call can wait for. `overload` is a provider that is overloaded or down."""
+
+
+class RateLimit(msgspec.Struct, frozen=True, kw_only=True):
+    """The limits of one provider URL, key and model, or the cap on the power of all calls."""
+
+    provider: str = ""
+    """Empty for the power cap, like `model`."""
+    model: str = ""
+    binding: str = ""
+    """The `LimitKind` for which calls wait, or last waited; empty if none has."""
+    capacity: int = 0
+    """The size of that limit: per minute, in slots, or in milliwatts. 0 if it is unknown."""
+    source: str = ""
+    """Where `capacity` comes from: `headers`, `refusals`, `tariff`, `server` or `option`."""
+    waiting_calls: int = 0
+    longest_wait_ms: int = 0
+    """The age of the oldest waiting call."""
+    price_ppm: int = 0
+    """The price of the latest turn that was auctioned, in credits per microjoule."""
+    calls_in_flight: int = 0
+
+
+class CallWait(msgspec.Struct, frozen=True, kw_only=True):
+    """A job's model calls that are waiting for a limit."""
+
+    calls: int
+    waited_ms: int
+    """The age of the oldest."""
+    bid_ppm: int
+    """Its bid."""
+    limit: RateLimit
+    """The limit at which it waits."""
