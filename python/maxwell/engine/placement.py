@@ -285,6 +285,7 @@ class Placement(Subsystem):
         sizes = entry.working_balance
         full_credits = config.funds_uj if sizes is None else sizes.full_credits
         horizon = config.horizon_uj or self._horizon_uj or max(1, full_credits // HORIZON_DIVISOR)
+        entry.horizon_uj, entry.opening_bid_credits = horizon, full_credits
         # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.vm_status import Continuation, VmStatus
     from maxwell.engine.core.working_balance import WorkingBalance
+    from maxwell.market.bid_multiplier import Quality
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.reply_record import ReplyRecord
 
@@ -114,6 +115,14 @@ class ProcessEntry:
         """Set for a VM that has survived a restart of the daemon."""
         self.current_bid_ppm = config.bid_ppm
         """The explicit bid that the owner or the process itself has set last, if any."""
+        self.current_urgency_millis = config.urgency_millis
+        """The urgency that the owner or the process itself has set last."""
+        self.horizon_uj = 1
+        """The energy over which automatic bids spread the balance."""
+        self.opening_bid_credits = 0
+        """The full balance, from which the default horizon is derived."""
+        self.quality: Quality | None = None
+        """Shared by the processes of a bidder, if `quality_bits_per_joule` is set."""
         self.cell: int | None = None
         self.placed = False
         self.started = False
@@ -212,6 +221,8 @@ class ProcessEntry:
         """The balance that a daemon's latest top-up aimed for, before anything to spare."""
         self.credit_wait = ""
         """Why the process waits for credits, in words; empty if it does not."""
+        self.call_wait = ""
+        """Why its model calls wait for a rate limit, in words; empty if none does."""
         self.refilled_credits = 0
         """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
@@ -277,11 +288,16 @@ class ProcessEntry:
         """Whether the process used no energy between its latest samples."""
         return len(self._trend) > 1 and self._trend[0][1] == self._trend[-1][1]
 
+    @property
+    def quality_ppm(self) -> int:
+        """The bid multiplier of the process's bidder."""
+        return PPM if self.quality is None else self.quality.ppm
+
     def rebid(self, *, bid_ppm: int | None, urgency_millis: int | None) -> None:
         """Sets an explicit bid, or the urgency used for automatic bidding."""
         if urgency_millis is None:
             urgency_millis = self.config.urgency_millis
-        self.current_bid_ppm = bid_ppm
+        self.current_bid_ppm, self.current_urgency_millis = bid_ppm, urgency_millis
         self.config = msgspec.structs.replace(
             self.config, bid_ppm=bid_ppm, urgency_millis=urgency_millis
         )
@@ -327,7 +343,8 @@ class ProcessEntry:
             return "paused until it has the credits for its GPUs"
         if self.shortage:
             return f"waiting for another job to exit, because of {self.shortage}"
-        return (None if self.calls is None else self.calls.hold.notice) or self.credit_wait or None
+        notice = None if self.calls is None else self.calls.hold.notice
+        return notice or self.credit_wait or self.call_wait or None
 
     @property
     def has_failed(self) -> bool:

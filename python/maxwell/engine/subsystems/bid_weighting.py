@@ -122,6 +122,7 @@ class BidWeighting(Subsystem):
         if key not in self._bidders:
             self._bidders[key] = _Bidder(self._reference)
         bidder = self._bidders[key]
+        entry.quality = bidder.quality
         energy_uj = max(counted_uj, entry.energy_uj + entry.model_uj)
         bidder.bits_q32 += entry.bits_q32 - counted_q32
         bidder.energy_uj += energy_uj - counted_uj

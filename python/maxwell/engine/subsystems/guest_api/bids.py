@@ -77,5 +77,7 @@ class GuestBids:
 
     def _send(self, entry: ProcessEntry, bid_ppm: int | None, urgency_millis: int | None) -> None:
         entry.current_bid_ppm = bid_ppm
+        if urgency_millis is not None:
+            entry.current_urgency_millis = urgency_millis
         fields = {"pid": entry.pid, "bid_ppm": bid_ppm, "urgency_millis": urgency_millis}
         self._engine.send(entry, {"op": "bid", **fields})
