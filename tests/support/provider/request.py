@@ -8,6 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from support.provider.billing import MODELS, Invoice, InvoiceLine, Usage, canonical_name
+from support.provider.rate_limits import Limiter
+from support.provider.traffic import Call, RefusedError, Traffic
 
 ANSWER = "Two plus two is four."
 PIECES = re.findall(r" ?\S+", ANSWER)
@@ -32,6 +34,8 @@ class Behavior:
     """The share of calls that get one of `FAULTS` at random."""
     tokens_per_minute: int = 0
     """Refuses a request whose output maximum is larger, as OpenAI does."""
+    latency_ms: int = 0
+    """Delays the reply to an accepted call."""
     hold: bool = False
     """Bills the call and delays the reply until `Provider.release` is set."""
     status: int = 0
@@ -84,6 +88,9 @@ class Request:
     invoice: Invoice
     stored_tokens: dict[str, int]
     """Size of each stored response, item and conversation, by ID."""
+    traffic: Traffic
+    call: Call
+    service: str = ""
     status: int = 200
 
     def input_tokens(self, *keys: str) -> int:
@@ -113,15 +120,15 @@ class Request:
             raise ApiError(400, f"Invalid maximum: expected an integer >= {minimum}: {maximum}.")
         if maximum is not None and maximum > listed.output_max:
             raise ApiError(400, _too_large(model, maximum, listed.output_max))
-        if 0 < self.behavior.tokens_per_minute < (requested := max(maximum or 0, input_tokens)):
-            raise ApiError(
-                429,
-                f"Request too large for {model} in organization org-1 on tokens per min (TPM): "
-                f"Limit {self.behavior.tokens_per_minute}, Requested {requested}.",
-            )
+        if limit := self.behavior.tokens_per_minute:
+            unused = Limiter("openai", tokens=limit, headers=False)
+            verdict = unused.admit(self.call.time_s, input_tokens=input_tokens, output_max=maximum)
+            if verdict.status != 200:
+                raise RefusedError(verdict)
+        self.traffic.admit(self.call, self.service, self.body, input_tokens, maximum)
         if maximum is None or self.behavior.ignore_maximum:
             maximum = listed.output_max
-        cached = min(self.behavior.cached_tokens, input_tokens)
+        cached = min(self.behavior.cached_tokens or self.call.cached_tokens, input_tokens)
         output = min(self.behavior.output_tokens, maximum)
         usage = Usage(model, input_tokens - cached, output, cached, tier=tier)
         return usage, output < self.behavior.output_tokens
@@ -142,6 +149,7 @@ class Request:
     def bill(self, *passes: Usage, truncated: bool = False, reported: bool = True) -> None:
         reported = reported and not (self.behavior.omit_usage or self.behavior.disconnect)
         self.invoice.lines.append(InvoiceLine(self.path, passes, reported, truncated))
+        self.call.output_tokens = self.invoice.lines[-1].output_tokens
 
     def tool_call(self, functions: list[dict], result_marker: str) -> tuple[str, dict] | None:
         """Returns a call of the first function, unless the request contains a tool result."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import socket
 import sys
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from random import Random
@@ -16,6 +18,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 from support.provider import anthropic_api, faults, gemini_api, media_api, ollama_api, openai_api
 from support.provider.billing import Invoice
 from support.provider.request import ApiError, Behavior, Request, Stream
+from support.provider.traffic import RefusedError, Traffic
 
 KEYS = {
     name: f"sk-fake-{name}-key" for name in ("openai", "anthropic", "azure", "gemini", "openrouter")
@@ -59,6 +62,8 @@ class Handler(BaseHTTPRequestHandler):
                 behavior=provider.behavior.overridden_by(text),
                 invoice=provider.invoice,
                 stored_tokens=provider.stored_tokens,
+                traffic=provider.traffic,
+                call=provider.traffic.arrive(text),
             )
             provider.requests.append(request)
             if not request.path.endswith("okens"):
@@ -72,17 +77,34 @@ class Handler(BaseHTTPRequestHandler):
             billed = len(provider.invoice.lines) > lines_before
             if billed and request.behavior.disconnect:
                 reply = faults.break_off(reply, provider.invoice)
-        if billed and request.behavior.hold:
-            provider.release.wait()
-        self._send(request.status, reply, disconnect=billed and request.behavior.disconnect)
+            request.call.status = request.status
+            queued_s = provider.traffic.begin() if billed else 0
+        if billed:
+            time.sleep(queued_s + request.behavior.latency_ms / 1_000)
+            if request.behavior.hold:
+                provider.release.wait()
+            with provider.lock:
+                provider.traffic.end(request.call)
+        disconnect = billed and request.behavior.disconnect
+        self._send(request.status, reply, request.call.headers, disconnect=disconnect)
 
-    do_GET = do_POST
+    def do_GET(self) -> None:
+        if not urlsplit(self.path).path.endswith("/props"):
+            self.do_POST()
+        elif slots := self.server.llama_slots:
+            self._send(200, {"total_slots": slots}, {})
+        else:
+            self._send(404, openai_api.error_body(ApiError(404, "Invalid URL (/props)")), {})
+
+    def version_string(self) -> str:
+        return "llama.cpp" if self.server.llama_slots else super().version_string()
 
     def _dispatch(self, request: Request) -> dict | Stream:
         for name, prefix, api, key_header in SERVICES:
             match = re.match(prefix, request.path)
             if match is None or (route := api.ROUTES.get(request.path[match.end() :])) is None:
                 continue
+            request.service = name
             try:
                 self._check_access(request, name, key_header)
                 if request.behavior.status:
@@ -93,6 +115,9 @@ class Handler(BaseHTTPRequestHandler):
             except ApiError as error:
                 request.status = error.status
                 return api.error_body(error)
+            except RefusedError as error:
+                request.status = error.verdict.status
+                return error.verdict.body
         request.status = 404
         return openai_api.error_body(ApiError(404, f"Invalid URL ({request.path})"))
 
@@ -109,8 +134,18 @@ class Handler(BaseHTTPRequestHandler):
         if service == "anthropic" and "anthropic-version" not in request.headers:
             raise ApiError(400, "anthropic-version: header is required")
 
-    def _send(self, status: int, reply: dict | Stream, *, disconnect: bool) -> None:
+    def _send(
+        self,
+        status: int,
+        reply: dict | Stream,
+        headers: dict[str, str],
+        *,
+        disconnect: bool = False,
+    ) -> None:
         self.send_response(status)
+        for name, value in headers.items():
+            if name != "date":
+                self.send_header(name, value)
         if isinstance(reply, Stream):
             self.send_header("content-type", reply.content_type)
             self.send_header("transfer-encoding", "chunked")
@@ -131,7 +166,7 @@ class Handler(BaseHTTPRequestHandler):
 class Provider(ThreadingHTTPServer):
     """Serves every API on one loopback port."""
 
-    request_queue_size = 128
+    request_queue_size = 512
 
     def __init__(self, behavior: Behavior) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -143,6 +178,36 @@ class Provider(ThreadingHTTPServer):
         self.release = threading.Event()
         self.lock = threading.Lock()
         self.random = Random(0)
+        self.traffic = Traffic()
+        self.llama_slots = 0
+        self._connections: set[socket.socket] = set()
+
+    def start(self) -> None:
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    @contextmanager
+    def refusing_connections(self) -> Iterator[None]:
+        """Closes the open connections and stops listening, but keeps the port."""
+        self.shutdown()
+        self.socket.close()
+        self.socket = socket.socket()
+        self.server_bind()
+        for connection in list(self._connections):
+            with suppress(OSError):  # A reply in progress is still sent.
+                connection.shutdown(socket.SHUT_RD)
+        try:
+            yield
+        finally:
+            self.server_activate()
+            self.start()
+
+    def process_request(self, request, client_address) -> None:
+        self._connections.add(request)
+        super().process_request(request, client_address)
+
+    def close_request(self, request) -> None:
+        self._connections.discard(request)
+        super().close_request(request)
 
     def draw_fault(self, request: Request) -> None:
         if self.random.random() * 100 < request.behavior.fault_percent:
@@ -175,7 +240,7 @@ class Provider(ThreadingHTTPServer):
 def serving(behavior: Behavior | None = None) -> Iterator[Provider]:
     """Runs a provider in a background thread."""
     with Provider(behavior or Behavior()) as provider:
-        threading.Thread(target=provider.serve_forever, args=(0.02,), daemon=True).start()
+        provider.start()
         try:
             yield provider
         finally:
