@@ -11,7 +11,7 @@ import pytest
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.database_version import DATABASE_VERSION
 from maxwell.daemon.storage.backups import REPLACED_DATABASE_FILE, back_up, restore
-from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.database import MIGRATIONS, Store
 from maxwell.errors import NodeError
 from released.installation import Installation
 from support.program import HANG_S, assert_refused, maxwell
@@ -59,6 +59,15 @@ def test_interrupted_migration_changes_nothing_and_is_repeated(directory):
     )
     assert crashed.returncode == -signal.SIGKILL
     assert (version_of(path), contents_of(path)) == (1, before)
+    Store(path).close()
+    assert (version_of(path), contents_of(path)) == (DATABASE_VERSION, before)
+
+
+def test_database_of_version_2_keeps_its_rows(directory):
+    path = directory / "state/node.db"
+    Store(path, migrations=MIGRATIONS[:2]).close()
+    before = contents_of(path)
+    assert version_of(path) == 2
     Store(path).close()
     assert (version_of(path), contents_of(path)) == (DATABASE_VERSION, before)
 

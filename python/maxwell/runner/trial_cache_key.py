@@ -34,7 +34,8 @@ _SCRIPTS: Final = frozenset({".js", ".lua", ".mjs", ".php", ".pl", ".py", ".rb"}
 _BILLING_FIELDS: Final = frozenset(
     {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
      "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj", "retries", "on_broke",
-     "pause_reserve_uj", "parallel", "batch", "index"}
+     "pause_reserve_uj", "parallel", "has_default_parallel", "batch", "index",
+     "model_wait_max_ns"}
 )  # fmt: skip
 """Process fields omitted from the cache key because they affect only billing and scheduling."""
 

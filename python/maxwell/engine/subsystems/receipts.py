@@ -73,6 +73,7 @@ LEGACY_NODE_VALUES: Final = {
     "tenant_hosts": (),
     "tenant_ports_max": 0,
     "scheduler": "freezer",
+    "model_power_mw": None,
 }
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
