@@ -54,3 +54,14 @@ def test_vm_job_is_not_placed_on_a_version_2_node(keys: dict[str, object]) -> No
     assert reconciler.pick_node(job(on_broke="pause")) == "old"
     assert reconciler.pick_node(job(**keys)) == ""
     assert row_versions.with_required_schema(job(**keys)).schema == 3
+
+
+@pytest.mark.parametrize("schema_max", [5, SCHEMA_VERSION])
+def test_job_is_queued_only_if_every_node_can_read_it(schema_max: int) -> None:
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
+    reconciler.assignment.has_queue = True
+    peer = NodeRow(name="b", id="1", epoch=1, cells=1, schema_max=schema_max)
+    reconciler.on_node_update(peer, 1, 0)
+    row = row_versions.with_required_schema(job(model_wait_max="0"))
+    assert reconciler.assignment.is_queued(row) == (schema_max > 5)
+    assert bool(reconciler.pick_node(row)) == (schema_max > 5)

@@ -96,6 +96,7 @@ def test_released_row_schemas_gain_no_keys():
         {"vm": True, "disk_max": "1 GiB", "user": "app:100", "exclude": ["*.log", "!a.log"]},
         {"confine": True, "publish": [8000, "0:80"]},
         {"model_servers": ["localhost:8080"]},
+        {"model_wait_max": "90 s"},
     ],
     ids=json.dumps,
 )
@@ -138,6 +139,28 @@ def test_standalone_command_is_not_limited_like_a_fleet_file():
     assert spec.memory_max_bytes > 1 << 60
     fleet, cores = single_command(["ls"], process={"memory_max": "8 KiB", "cores": 1}, node={})
     assert (fleet.processes[0].memory_max_bytes, cores) == (8192, 1)
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds"), [(None, 3_600), (0, 0), ("0", 0), ("0s", 0), ("2 min", 120)]
+)
+def test_model_wait_max_may_be_zero(value, seconds, tmp_path):
+    process = submission(["true"], {"name": "a", "model_wait_max": value, "env": {}}).process
+    (config,) = parse_fleet({"process": [process]}, tmp_path).processes
+    assert config.model_wait_max_ns == seconds * 10**9
+
+
+@pytest.mark.parametrize("value", ["5", 5, "-1s", False])
+def test_invalid_model_wait_max_names_its_flag(value):
+    with pytest.raises(ConfigError, match=r"^--model-wait-max: "):
+        single_command(["true"], process={"model_wait_max": value}, node={})
+
+
+def test_model_power_is_positive_and_leaves_the_budget_alone():
+    node = single_command(["true"], process={}, node={"model_power": "100 kW"})[0].node
+    assert (node.model_power_mw, node.power_mw, node.budget_uj) == (10**8, None, 10**7)
+    with pytest.raises(ConfigError, match=r"model.power: must be above zero"):
+        single_command(["true"], process={}, node={"model_power": "0 W"})
 
 
 def test_invalid_value_names_its_flag():

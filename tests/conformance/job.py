@@ -24,6 +24,7 @@ OPTIONS = (
     "on_loop",
     "on_spend_max",
     "fallback_price",
+    "model_wait_max",
     "pause_reserve",
     "retries",
     "model_servers",
@@ -71,6 +72,7 @@ class Job:
     on_loop: str | None = None
     on_spend_max: str | None = None
     fallback_price: str | None = None
+    model_wait_max: str | None = None
     pause_reserve: str | None = None
     retries: int | None = None
     model_servers: tuple[str, ...] = ()

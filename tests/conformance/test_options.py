@@ -137,6 +137,7 @@ COMMON = {
     "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
     "--on-loop": Option("stop", "command", None),
     "--fallback-price": Option("15USD,75USD", "command", None),
+    "--model-wait-max": Option("0", "command", None),
     "--cores": Option("1", "command", None),
     "--gpus": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),
@@ -155,6 +156,7 @@ OPTIONS = {
         **COMMON,
         "--budget": Option("77J", ALL, lambda p: int(p.report["credits"]["minted"]) == 77_000_000),
         "--power": Option("5kW", ALL, mints_by_time),
+        "--model-power": Option("2kW", "command fleet", None),
         "--timeout": Option("200ms", ALL, process_has("outcome", "deadline"), sleeps=True),
         "--cells": Option("1", ALL, None),
         # Zero is a valid seed that a truthiness check would drop.
@@ -195,6 +197,7 @@ NODE_VALUES = {
     "cells": 1,
     "power": "50 W",
     "budget": "50 J",
+    "model_power": "2 kW",
     "duration": "5 s",
     "seed": 7,
     "temperature_log2": 1,
@@ -321,6 +324,16 @@ def test_unsupported_options_are_named(subcommand, target, subtests):
             with subtests.test(flag):
                 probe = target.probe(flag, option.value)
                 assert probe.complains_about(flag), probe.done.err
+
+
+@pytest.mark.extended
+@targets()
+def test_model_call_options_are_accepted_or_named(subcommand, target):
+    for flag in sorted(OPTIONS[subcommand].keys() & {"--model-wait-max", "--model-power"}):
+        option = OPTIONS[subcommand][flag]
+        probe, is_supported = target.probe(flag, option.value), target.kind in option.kinds
+        assert (probe.done.code == 0) == is_supported, probe.done.err
+        assert probe.complains_about(flag) != is_supported, probe.done.err
 
 
 @pytest.mark.extended

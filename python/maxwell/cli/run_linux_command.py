@@ -106,7 +106,7 @@ def _run(
 
         run_dir = RunDirectory(cast("Path", options["out"]))
         replaced = claim_run_directory(run_dir, settings)
-    node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
+    node = {key: options[key] for key in ("budget", "power", "model_power", "duration", "cells")}
     if options["erasure_tax"]:
         node["command_erasure_tax"] = True
     has_terminal = bool(options["tty"]) and requests_vm(options)

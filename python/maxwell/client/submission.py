@@ -96,6 +96,8 @@ class Terms(TypedDict, total=False):
     """Whether a call that does not fit in `spend_max` is refused, or pauses the job."""
     fallback_price: str | None
     """The price of a million input and output tokens of unpriced models, such as `15USD,75USD`."""
+    model_wait_max: str | Literal[0] | None
+    """The longest time to hold a model call for a rate limit; `1 h` if omitted, and 0 for never."""
     pause_reserve: str | None
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]

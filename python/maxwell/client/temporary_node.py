@@ -168,6 +168,7 @@ def local_node(
     *,
     power: str | None = None,
     budget: str | None = None,
+    model_power: str | None = None,
     cells: int | None = None,
     scheduler: str | None = None,
 ) -> LocalNode:
@@ -179,9 +180,16 @@ def local_node(
     Args:
         power: the power cap, such as `12 W`.
         budget: a fixed energy budget, instead of a power cap.
+        model_power: a cap on the estimated average power of model calls, such as `2 kW`.
         cells: the number of cores that run workloads.
         scheduler: `freezer` (the default) or `kernel`; see `maxwell up --scheduler`.
     """
-    settings = {"--power": power, "--budget": budget, "--cells": cells, "--scheduler": scheduler}
+    settings = {
+        "--power": power,
+        "--budget": budget,
+        "--model-power": model_power,
+        "--cells": cells,
+        "--scheduler": scheduler,
+    }
     options = [[name, str(value)] for name, value in settings.items() if value is not None]
     return LocalNode([word for pair in options for word in pair])

@@ -115,6 +115,12 @@ def _positive_energy(table: Table, key: str) -> int | None:
     return table.energy_uj(key, default=None, minimum=1)
 
 
+def _duration_or_zero(table: Table, key: str) -> int | None:
+    value = table.raw(key)
+    is_zero = value == "0" or (type(value) is int and value == 0)
+    return 0 if is_zero else table.duration_ns(key, default=None)
+
+
 def _disk_size(table: Table, key: str) -> int:
     return table.memory_bytes(
         key, default=DISK_BYTES_MIN, minimum=DISK_BYTES_MIN, maximum=DISK_BYTES_MAX
@@ -318,6 +324,13 @@ JOB_OPTIONS: Final = (
         flag=Flag("--fallback-price", "IN,OUT", MODELS, "run submit race",
             "Price of a million input and output tokens of a model that has no known price, such "
             "as 15USD,75USD."),
+    ),
+    JobOption(
+        "model_wait_max", schema=6, read=_duration_or_zero, field="model_wait_max_ns",
+        workload="command", is_grantable=True,
+        flag=Flag("--model-wait-max", "DURATION", MODELS, "run submit race",
+            "Longest time to hold a model call for a rate limit or an overloaded provider, after "
+            "which it gets a 429. 0 passes the provider's refusals through.  [default: 1h]"),
     ),
     JobOption(
         "rewards", schema=2, read=_texts,

@@ -29,6 +29,7 @@ NODE_KEYS: Final = (
     "cells",
     "power",
     "budget",
+    "model_power",
     "duration",
     "seed",
     "temperature_log2",
@@ -105,6 +106,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
         cells_missing=missing,
         power_mw=table.power_mw("power", default=None, minimum=1),
         budget_uj=table.energy_uj("budget", default=None, minimum=1),
+        model_power_mw=table.power_mw("model_power", default=None, minimum=1),
         duration_ns=table.duration_ns("duration", default=None, minimum=1),
         seed=table.integer("seed", default=0, minimum=0, maximum=2**64 - 1),
         temperature_log2=table.integer(

@@ -86,6 +86,14 @@ _SCHEDULING: Final = "Scheduling"
     "receives everything.",
 )
 @click.option(
+    "--model-power",
+    cls=Option,
+    heading=_SCHEDULING,
+    metavar="POWER",
+    help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
+    "stay under it.",
+)
+@click.option(
     "--cells",
     cls=Option,
     heading=_SCHEDULING,
@@ -178,6 +186,7 @@ def command(
     args: tuple[str, ...],
     budget: str | None,
     power: str | None,
+    model_power: str | None,
     duration: str | None,
     cells: int | None,
     seed: int | None,
@@ -239,6 +248,7 @@ def command(
         for key, value in (
             ("budget", budget),
             ("power", power),
+            ("model_power", model_power),
             ("duration", duration),
             ("cells", cells),
             ("seed", seed),
@@ -256,6 +266,8 @@ def command(
         raise click.UsageError("--prometheus requires a fleet file")
     if models:
         raise click.UsageError("--model applies only to commands")
+    if model_power is not None:
+        raise click.UsageError("--model-power applies only to commands and fleet files")
     check_flags("run", job, is_command=False)
     from maxwell.config import process_name, single_module
     from maxwell.module_resolver import resolve_module

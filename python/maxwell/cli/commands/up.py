@@ -32,6 +32,12 @@ if TYPE_CHECKING:
     help="Total energy budget to use instead of a power cap, such as 500J.",
 )
 @click.option(
+    "--model-power",
+    metavar="POWER",
+    help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
+    "stay under it.",
+)
+@click.option(
     "--cells",
     type=click.IntRange(1),
     metavar="N",
@@ -159,6 +165,7 @@ def command(
     file: Path | None,
     power: str | None,
     budget: str | None,
+    model_power: str | None,
     cells: int | None,
     scheduler: str | None,
     state: Path | None,
@@ -221,6 +228,7 @@ def command(
     overrides = {
         "power": power,
         "budget": budget,
+        "model_power": model_power,
         "cells": cells,
         "scheduler": scheduler,
         "allow_emulated_tenants": allow_emulated_tenants or None,

@@ -94,6 +94,9 @@ class JobAssignment:
         """Returns whether a job waits for free cores. A single job does so only once."""
         if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
             return False
+        nodes, up = self._members.nodes, self._members.ring.up
+        if row.schema > QUEUE_SCHEMA and any(nodes[name].schema_max < row.schema for name in up):
+            return False  # A node that cannot read the row would discard its message.
         return not row.gpus and (bool(row.batch) or not row.fence)
 
     def can_claim(self, row: JobRow) -> bool:

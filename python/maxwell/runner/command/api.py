@@ -50,6 +50,7 @@ def run(
     *,
     budget: str | None = None,
     power: str | None = None,
+    model_power: str | None = None,
     duration: str | None = None,
     cores: int | Literal["all"] | None = None,
     cells: int | None = None,
@@ -59,6 +60,7 @@ def run(
     energy_max: str | None = None,
     on_loop: Literal["warn", "stop", "ignore"] | None = None,
     fallback_price: str | None = None,
+    model_wait_max: str | Literal[0] | None = None,
     erasure_tax: bool = False,
     confine: bool = False,
     vm: bool = False,
@@ -98,6 +100,7 @@ def run(
         budget: the run's budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
             else to 10 kJ with `spend_max`, else to 10 J, or 100 J for a VM.
         power: a power cap to use instead of a budget, such as `"10 W"`.
+        model_power: a cap on the estimated average power of model calls, such as `"2 kW"`.
         duration: the time limit, such as `"75 s"`.
         cores: the number of CPU cores to use, or `"all"` (the default).
         cells: an alias for a numeric `cores`.
@@ -109,6 +112,8 @@ def run(
         on_loop: what to do when model calls repeat without new information; `"warn"` by default.
         fallback_price: the price of a million input and output tokens of a model that has no known
             price, such as `"15USD,75USD"`.
+        model_wait_max: the longest time to hold a model call for a rate limit or an overloaded
+            provider; `"1 h"` by default. 0 passes the provider's refusals through.
         erasure_tax: whether to tax the memory that the command releases, at 4 µJ per KiB.
         confine: whether to sandbox untrusted code. It can then access only its working directory
             and system files, and has no network except for model calls. It receives all of `env`,
@@ -179,6 +184,7 @@ def run(
     node_settings = {
         "budget": budget,
         "power": power,
+        "model_power": model_power,
         "duration": duration,
         "cells": cells,
         "command_erasure_tax": erasure_tax or None,
