@@ -11,6 +11,7 @@ from math import inf
 from support.provider.rate_limits import Limiter, PromptCache, Verdict, failure
 
 MARKER = re.compile(r"<<([\w./-]+)>>")
+BREAKPOINT = re.compile(r', "cache_control": \{[^}]*\}')
 
 
 class RefusedError(Exception):
@@ -106,9 +107,9 @@ class Traffic:
 
 
 def _prefixes(body: dict) -> list[int]:
-    """Returns a hash of the prompt up to each message."""
+    """Returns a hash of the prompt up to each message. Cache breakpoints may move."""
     messages = body.get("messages") or body.get("contents") or body.get("input") or []
     hashes = [hash(json.dumps([body.get(key) for key in ("model", "system", "tools")]))]
     for message in messages if isinstance(messages, list) else [messages]:
-        hashes.append(hash((hashes[-1], json.dumps(message))))
+        hashes.append(hash((hashes[-1], BREAKPOINT.sub("", json.dumps(message)))))
     return hashes
