@@ -26,6 +26,7 @@ EXTENDED = {
     "onnx_agreement",
     "proofs",
     "proofs_vs_ezkl",
+    "rate_limits",
     "receipts",
     "scientist_vs_leech",
     "startup",
@@ -50,7 +51,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
-    names += ["scientist_vs_leech"]
+    names += ["rate_limits", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "verifier_page", "wakeup"]
     assert [path.stem for path in BENCHES] == sorted(names)
