@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from maxwell.config import ProcessConfig
 from maxwell.config.parse import parse_fleet
@@ -14,8 +16,11 @@ from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.engine.core.worker_protocol import Output
 from maxwell.engine.subsystems import bid_weighting
 from maxwell.market.bid_multiplier import QUALITY_NEW_PPM, QUALITY_PPM_MAX, QUALITY_PPM_MIN
+from maxwell.records.model_bill import ModelBill
+from maxwell.units import PPM
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.exit_causes import KILLED
 
@@ -28,7 +33,7 @@ def engine(tmp_path: Path) -> Iterator[AuctionEngine]:
     fleet = parse_fleet({"node": node}, tmp_path, use="node")
     with ExitStack() as stack:
         clock = RunClock(SYSTEM_CLOCK)
-        made = AuctionEngine(stack, fleet, Journal(None, None, None), clock=clock, processes_max=8)
+        made = AuctionEngine(stack, fleet, Journal(None, None, None), clock=clock, processes_max=32)
         made.economy.common_account = "default"
         yield made
 
@@ -82,3 +87,47 @@ def test_history_of_idle_accounts_is_bounded(
     assert (len(weighting(engine)._bidders), weighting(engine)._counted) == (3, {})
     assert quality(engine, add(engine, "recent", "account-49")) == QUALITY_PPM_MIN
     assert quality(engine, add(engine, "evicted", "account-0")) == QUALITY_NEW_PPM
+
+
+def call(engine: AuctionEngine, entry: ProcessEntry, *, bits: int = 0) -> None:
+    """Settles a model call of 1 kJ, after which the process prints noise."""
+    calls = sum(model.calls for model in entry.models) + 1
+    entry.models = (ModelBill(provider="", model="", calls=calls, energy_uj=calls * 10**9),)
+    entry.bits_q32 += bits << 32
+    entry.placed = True
+    weighting(engine).on_event(entry, Output(entry.pid, 1, random.Random(calls).randbytes(4_096)))
+    weighting(engine).on_settlement({})
+    entry.placed = False
+
+
+@pytest.mark.parametrize("reference", [1, 1e-4])
+@pytest.mark.parametrize("jobs", [1, 8])
+def test_agents_rank_by_verified_bits_between_results(
+    engine: AuctionEngine, reference: float, jobs: int
+) -> None:
+    weighting(engine)._reference = reference
+    bits = {"best": 8, "good": 2, "hopeless": 0, "noisy": 0}
+    agents = {name: [add(engine, f"{name}-{n}", name) for n in range(jobs)] for name in bits}
+    for entry in (*agents["best"], *agents["good"], *agents["hopeless"]):
+        entry.config = replace(entry.config, rewards=("answer",))
+    for step in range(1, 400):
+        for name, entries in agents.items():
+            for entry in entries:
+                call(engine, entry, bits=0 if step % 40 else bits[name])
+        best, good, hopeless, noisy = (entries[0].quality_ppm for entries in agents.values())
+        assert hopeless >= noisy
+        if step < 40:
+            assert best == good == QUALITY_NEW_PPM
+        else:
+            assert best > 1.3 * good > 1.3 * 1.15 * hopeless
+    assert hopeless == noisy == QUALITY_PPM_MIN
+
+
+def test_last_result_of_a_job_reaches_its_idle_peers(engine: AuctionEngine) -> None:
+    done, waiting = add(engine, "done", "lab"), add(engine, "waiting", "lab")
+    call(engine, done)
+    engine.processes.rest(waiting)
+    done.bits_q32 += 1 << 32
+    reap(engine, done)
+    weighting(engine).on_settlement({})
+    assert waiting.quality_ppm > 0.99 * PPM

@@ -11,6 +11,7 @@ from maxwell.market.bid_multiplier import (
     QUALITY_PPM_MAX,
     QUALITY_PPM_MIN,
     WINDOW_UJ,
+    CallUsage,
     Quality,
 )
 from maxwell.util.fixed_point import ONE
@@ -23,13 +24,15 @@ def settled(rate: int, *, joules: int = 3, reference: int = REFERENCE) -> Qualit
     quality = Quality(reference)
     for step in range(1, joules * 20 + 1):
         quality.settle(bits_q32=rate * ONE * step // 20, energy_uj=50_000 * step)
+    quality.update()
     return quality
 
 
 def test_new_account_has_half_quality() -> None:
     quality = Quality(REFERENCE)
     assert quality.ppm == QUALITY_NEW_PPM
-    assert not quality.settle(bits_q32=0, energy_uj=0)
+    quality.settle(bits_q32=0, energy_uj=0)
+    assert not quality.update()
     assert quality.ppm == QUALITY_NEW_PPM
 
 
@@ -46,9 +49,11 @@ def test_window_advances_with_energy_not_time() -> None:
     quality = settled(4 * REFERENCE)
     good, bits = quality.ppm, 12 * REFERENCE * ONE
     for _ in range(100):
-        assert not quality.settle(bits_q32=bits, energy_uj=3_000_000), "time alone changes nothing"
+        quality.settle(bits_q32=bits, energy_uj=3_000_000)
+        assert not quality.update(), "time alone changes nothing"
     for step in range(1, 80):
         quality.settle(bits_q32=bits, energy_uj=3_000_000 + 50_000 * step)
+    quality.update()
     assert quality.ppm < QUALITY_NEW_PPM < good
     assert abs(quality.ppm - settled(0, joules=4).ppm) <= 2_000
 
@@ -62,10 +67,21 @@ def test_quality_is_bounded(steps: list[tuple[int, int]], reference: int) -> Non
     for gained, used in steps:
         bits, energy = bits + gained * ONE, energy + used
         before = quality.ppm
-        assert quality.settle(bits_q32=bits, energy_uj=energy) == (quality.ppm != before)
+        quality.settle(bits_q32=bits, energy_uj=energy)
+        assert quality.update() == (quality.ppm != before)
         assert QUALITY_PPM_MIN <= quality.ppm <= QUALITY_PPM_MAX
 
 
 @given(st.integers(0, 10**6), st.integers(1, 10**6))
 def test_quality_is_monotonic_in_bits(rate: int, more: int) -> None:
     assert settled(rate, joules=1).ppm <= settled(rate + more, joules=1).ppm
+
+
+def test_one_model_call_does_not_shield_later_cpu_time() -> None:
+    quality, calls = Quality(REFERENCE), CallUsage(1, 10**8, 1, has_rewards=True)
+    quality.settle(bits_q32=ONE, energy_uj=10**8, calls=calls)
+    assert quality.is_calling
+    for step in range(2, 300):
+        quality.settle(bits_q32=ONE, energy_uj=step * 10**8, calls=calls)
+    quality.update()
+    assert (quality.is_calling, quality.ppm) == (False, QUALITY_PPM_MIN)

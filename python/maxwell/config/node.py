@@ -5,7 +5,9 @@ This module is separate so that a standalone command starts without importing th
 
 from __future__ import annotations
 
+import math
 import os
+from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -127,11 +129,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
         slice_quanta=table.integer(
             "slice_quanta", default=SLICE_QUANTA_DEFAULT, minimum=1, maximum=1_000
         ),
-        quality_bits_per_joule=table.integer(
-            "quality_bits_per_joule", default=0, minimum=1, maximum=10**12
-        )
-        if table.has("quality_bits_per_joule")
-        else None,
+        quality_bits_per_joule=_read_quality(table),
         metering="timed" if timed else "counted",
         slice_ns=slice_ns,
         command_erasure_tax=table.boolean("command_erasure_tax", default=False),
@@ -214,3 +212,18 @@ def process_name(module: str) -> str:
     stem = Path(module.rpartition(":")[2]).stem
     name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in stem)
     return name.strip("._-")[:PROCESS_NAME_LENGTH_MAX] or "guest"
+
+
+def _read_quality(table: Table) -> int | float | None:
+    key = "quality_bits_per_joule"
+    if not table.has(key):
+        return None
+    value = table.raw(key)
+    if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)):
+        value = math.nan
+    number = value if isinstance(value, int) else float(value)
+    if not 1e-6 <= number <= 10**12:
+        hint = "use a value from 1e-6 to 1e12"
+        table.report_error(key, f"{key}: expected a positive number", code="MX1006", hint=hint)
+        return None
+    return number

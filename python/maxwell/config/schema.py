@@ -86,7 +86,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Idle power of the whole node; None lets calibration decide."""
     quantum_fuel: int = QUANTUM_FUEL_DEFAULT
     slice_quanta: int = SLICE_QUANTA_DEFAULT
-    quality_bits_per_joule: int | None = None
+    quality_bits_per_joule: int | float | None = None
     """Bits per joule that correspond to a quality of 1; None fixes all qualities at 1."""
     metering: Metering = "counted"
     """Whether guests are metered by counting fuel or by timer interrupts."""

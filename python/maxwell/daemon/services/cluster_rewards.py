@@ -194,6 +194,7 @@ class ClusterRewardService:
         entry.earned_credits += paid.credits
         entry.results += paid.results
         entry.bits_q32 += paid.bits_q32
+        self._engine.wake(entry)  # Bits change the bid multiplier, even if they are unpaid.
         if paid.credits:
             self._engine.fund(entry, paid.credits)
 

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Output
-from maxwell.market.bid_multiplier import Quality
+from maxwell.market.bid_multiplier import NO_CALLS, CallUsage, Quality
 from maxwell.market.repeated_output import NoveltyDetector
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 
 IDLE_ACCOUNTS_MAX: Final = 1_024
 """Number of accounts without processes whose history is retained, at most 66 samples each."""
+DRIFT_DIVISOR: Final = 16
+"""Idle bidders are rated again once the average bits per joule has moved by a sixteenth."""
 
 
 class _BidderKey(NamedTuple):
@@ -28,13 +31,90 @@ class _BidderKey(NamedTuple):
     """Set only in the daemon's default account, where each job bids individually."""
 
 
+class _Counted:
+    """A process's bidder, and the usage that has already been added to it."""
+
+    def __init__(self, key: _BidderKey) -> None:
+        self.key = key
+        self.bits_q32 = 0
+        self.local_uj = 0
+        self.model_uj = 0
+        self.calls = 0
+
+
 class _Bidder:
     """A bidder's multiplier, and the cumulative usage of its current and past processes."""
 
-    def __init__(self, reference: int) -> None:
+    def __init__(self, reference: float) -> None:
         self.quality = Quality(reference)
-        self.bits_q32 = 0
-        self.energy_uj = 0
+        self.entries: dict[int, ProcessEntry] = {}
+        """The processes that have not been forgotten, by number."""
+        self.callers: set[int] = set()
+        """The numbers of the live ones that have made a model call."""
+        self._bits_q32 = 0
+        self._local_uj = 0
+        self._calls = NO_CALLS
+
+    def add(self, entry: ProcessEntry, counted: _Counted) -> None:
+        """Adds the usage of a process beyond `counted`, and updates that."""
+        self.entries[entry.number], entry.quality = entry, self.quality
+        local_uj = max(counted.local_uj, entry.energy_uj)
+        self._bits_q32 += entry.bits_q32 - counted.bits_q32
+        self._local_uj += local_uj - counted.local_uj
+        counted.bits_q32, counted.local_uj = entry.bits_q32, local_uj
+        if (model_uj := entry.model_uj) <= counted.model_uj:
+            return
+        calls = max(counted.calls, sum(model.calls for model in entry.models))
+        if entry.exit_status is None:
+            self.callers.add(entry.number)
+        self._calls = CallUsage(
+            total=self._calls.total + calls - counted.calls,
+            energy_uj=self._calls.energy_uj + model_uj - counted.model_uj,
+            jobs=len(self.callers),
+            has_rewards=self._calls.has_rewards or bool(entry.config.rewards),
+        )
+        counted.model_uj, counted.calls = model_uj, calls
+
+    def settle(self) -> None:
+        energy_uj = self._local_uj + self._calls.energy_uj
+        self.quality.settle(bits_q32=self._bits_q32, energy_uj=energy_uj, calls=self._calls)
+
+
+class _Earners:
+    """The bidders that have processes and earn bits with model calls.
+
+    Attributes:
+        average_q32: their bits per joule, as of the latest `take_outdated`; None without any.
+    """
+
+    def __init__(self) -> None:
+        self._windows: dict[_BidderKey, tuple[int, int]] = {}
+        self._gained_q32 = 0
+        self._used_uj = 0
+        self.average_q32: int | None = None
+
+    def put(self, key: _BidderKey, quality: Quality) -> None:
+        self.remove(key)
+        if quality.is_calling and quality.gained_q32:
+            self._windows[key] = quality.gained_q32, quality.used_uj
+            self._gained_q32 += quality.gained_q32
+            self._used_uj += quality.used_uj
+
+    def remove(self, key: _BidderKey) -> None:
+        gained_q32, used_uj = self._windows.pop(key, (0, 0))
+        self._gained_q32 -= gained_q32
+        self._used_uj -= used_uj
+
+    def take_outdated(self) -> dict[_BidderKey, None]:
+        """Updates the average if it has drifted, and then returns every bidder, even idle ones."""
+        if not self._used_uj:
+            self.average_q32 = None
+            return {}
+        average, before = max(1, self._gained_q32 * PPM // self._used_uj), self.average_q32 or 0
+        if abs(average - before) <= before // DRIFT_DIVISOR:
+            return {}
+        self.average_q32 = average
+        return dict.fromkeys(self._windows)
 
 
 class BidWeighting(Subsystem):
@@ -55,7 +135,7 @@ class BidWeighting(Subsystem):
         engine: EngineContext,
         processes: ProcessTable,
         *,
-        reference: int,
+        reference: float,
         logs_every_change: bool,
     ) -> None:
         self._engine = engine
@@ -64,8 +144,11 @@ class BidWeighting(Subsystem):
         self._logs_every_change = logs_every_change
         self._bidders: dict[_BidderKey, _Bidder] = {}
         """Ordered by last use."""
-        self._counted: dict[int, tuple[_BidderKey, int, int]] = {}
-        """Each process's bidder, and the bits and energy already added to it, by process number."""
+        self._counted: dict[int, _Counted] = {}
+        """By process number."""
+        self._exited: dict[_BidderKey, None] = {}
+        """The bidders with an exit since the last settlement. Their other jobs may be idle."""
+        self._earners = _Earners()
         self._novelty: dict[int, NoveltyDetector] = {}
         """Detectors of repeated output, for processes without rewards, by process number."""
         self._repeat_counts: dict[int, int] = {}
@@ -87,47 +170,60 @@ class BidWeighting(Subsystem):
         del slots
         processes = self._processes
         entries = processes.awake if processes.idle else processes.by_name
-        active = {self._count(entry): entry for entry in entries.values()}
+        active = dict.fromkeys(map(self._count, entries.values())) | self._exited
+        self._exited = {}
         self._reset_novel_bidders()
-        for key, entry in active.items():
+        for key in active:
             bidder = self._bidders[key] = self._bidders.pop(key)
-            quality, before_ppm = bidder.quality, bidder.quality.ppm
-            if not quality.settle(bits_q32=bidder.bits_q32, energy_uj=bidder.energy_uj):
-                continue
-            if self._logs_every_change or before_ppm.bit_length() != quality.ppm.bit_length():
-                names = {field: name for field, name in key._asdict().items() if name}
-                now_ns = self._engine.clock.elapsed_ns
-                self._engine.journal.event("quality", now_ns, **names, quality_ppm=quality.ppm)
-            self._send(entry, quality.ppm)
+            bidder.settle()
+            self._earners.put(key, bidder.quality)
+        for key in active | self._earners.take_outdated():
+            self._update(key)
         while not processes.idle and len(self._bidders) > len(active) + IDLE_ACCOUNTS_MAX:
-            del self._bidders[next(iter(self._bidders))]
+            self._earners.remove(oldest := next(iter(self._bidders)))
+            del self._bidders[oldest]
+
+    def _update(self, key: _BidderKey) -> None:
+        bidder = self._bidders[key]
+        quality, before_ppm = bidder.quality, bidder.quality.ppm
+        if not quality.update(self._earners.average_q32):
+            return
+        if self._logs_every_change or before_ppm.bit_length() != quality.ppm.bit_length():
+            names = {field: name for field, name in key._asdict().items() if name}
+            now_ns = self._engine.clock.elapsed_ns
+            self._engine.journal.event("quality", now_ns, **names, quality_ppm=quality.ppm)
+        self._send(next(reversed(bidder.entries.values())), quality.ppm)
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Stops tracking an exiting process's output."""
+        """Stops tracking an exiting process's output and calls."""
         self._novelty.pop(entry.number, None)
+        if (counted := self._counted.get(entry.number)) is not None:
+            self._bidders[counted.key].callers.discard(entry.number)
 
     def forget(self, entry: ProcessEntry) -> None:
         """Adds an exited process's final usage to its bidder and discards the process's state."""
         key = self._count(entry)
-        del self._counted[entry.number]
+        bidder = self._bidders[key]
+        del self._counted[entry.number], bidder.entries[entry.number]
+        bidder.callers.discard(entry.number)
         self._repeat_counts.pop(entry.number, None)
+        if bidder.entries:
+            self._exited[key] = None
+            return
+        self._exited.pop(key, None)
+        self._earners.remove(key)
         # A restarted job has already replaced this process under its name, and keeps the history.
         if key.process and self._processes.by_name.get(entry.name) is entry:
             del self._bidders[key]
 
     def _count(self, entry: ProcessEntry) -> _BidderKey:
         """Adds a process's new bits and energy, including model calls, to its bidder."""
-        counted = self._counted.get(entry.number)
-        key, counted_q32, counted_uj = counted or (self._key(entry), 0, 0)
-        if key not in self._bidders:
-            self._bidders[key] = _Bidder(self._reference)
-        bidder = self._bidders[key]
-        entry.quality = bidder.quality
-        energy_uj = max(counted_uj, entry.energy_uj + entry.model_uj)
-        bidder.bits_q32 += entry.bits_q32 - counted_q32
-        bidder.energy_uj += energy_uj - counted_uj
-        self._counted[entry.number] = key, entry.bits_q32, energy_uj
-        return key
+        if (counted := self._counted.get(entry.number)) is None:
+            counted = self._counted[entry.number] = _Counted(self._key(entry))
+        if (bidder := self._bidders.get(counted.key)) is None:
+            bidder = self._bidders[counted.key] = _Bidder(self._reference)
+        bidder.add(entry, counted)
+        return counted.key
 
     def _key(self, entry: ProcessEntry) -> _BidderKey:
         economy = self._engine.economy
@@ -147,13 +243,13 @@ class BidWeighting(Subsystem):
         ]
         if not verdicts:
             return
-        rewarded = {self._counted[e.number][0] for e in self._processes if e.config.rewards}
+        rewarded = {self._counted[e.number].key for e in self._processes if e.config.rewards}
         for number, is_new in verdicts:
-            key = self._counted[number][0]
+            key = self._counted[number].key
             if key in rewarded:
                 continue
             if is_new:
-                self._bidders[key].quality.reset_window()
+                self._bidders[key].quality.on_novel_output()
                 continue
             times = self._repeat_counts[number] = self._repeat_counts.get(number, 0) + 1
             if times & (times - 1) == 0:
