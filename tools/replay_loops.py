@@ -52,7 +52,8 @@ Replay: TypeAlias = "Callable[[Messages], list[CallRecord]]"
 HALVES = ("tuning", "held-out")
 REPEATS = 12
 CYCLES = {"one step": 1, "cycle of 2": 2, "cycle of 3": 3, "cycle of 5": 5}
-KINDS = (*CYCLES, "attempt counter", "bare counter", "timestamp", "request uuid", "bare uuid")
+NOISES = ("attempt counter", "bare counter", "timestamp", "request uuid", "bare uuid", "failure id")
+KINDS = (*CYCLES, *NOISES)
 KEYS = ("role", "content", "tool_calls", "tool_call_id")
 ANSWER = b'{"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": 1}}'
 
@@ -121,9 +122,20 @@ def _vary(step: Messages, kind: str, number: int, rng: random.Random) -> None:
     elif kind == "timestamp":
         now = datetime.fromtimestamp(1_790_000_000 + number * 7 + rng.random(), UTC)
         result["content"] = f"[{now.isoformat()}] {result['content']}"
+    elif kind == "failure id":
+        result["content"] = f"401 Unauthorized (ref {rng.getrandbits(80):020x})"
     elif kind.endswith("uuid"):
         label = "request_id: " if kind == "request uuid" else ""
         result["content"] += f"\n{label}{uuid.UUID(int=rng.getrandbits(128))}"
+
+
+def with_step_counter(messages: Messages) -> Messages:
+    """Returns a run with a harness's count of steps at the end of each result."""
+    counted = list(messages)
+    for number, end in enumerate(request_ends(messages)[1:], start=1):
+        result = messages[end - 1]
+        counted[end - 1] = result | {"content": f"{result['content']}\n[step {number}/250]"}
+    return counted
 
 
 def replay_in_process(messages: Messages) -> list[CallRecord]:
@@ -193,12 +205,13 @@ def real_gateway() -> Generator[Replay]:
         provider.shutdown()
 
 
-def score(runs: Iterator[Run], replay: Replay) -> bool:
+def score(runs: Iterator[Run], replay: Replay, *, counts_steps: bool) -> bool:
     """Prints how many runs of each kind were flagged; returns whether the targets are met."""
     totals, flagged, runaways = Counter[str](), Counter[str](), Counter[str]()
     rng = random.Random(0)  # noqa: S311
 
-    def count(records: list[CallRecord], *rows: str) -> None:
+    def count(messages: Messages, first: int, *rows: str) -> None:
+        records = replay(with_step_counter(messages) if counts_steps else messages)[first:]
         loops = [record.loop for record in records if record.loop]
         for row in rows:
             totals[row] += 1
@@ -206,10 +219,10 @@ def score(runs: Iterator[Run], replay: Replay) -> bool:
             runaways[row] += any(loop.is_runaway for loop in loops)
 
     for run in filter(lambda run: run.messages, runs):
-        count(replay(run.messages), "successful" if run.is_successful else "failed")
+        count(run.messages, 0, "successful" if run.is_successful else "failed")
         kind = KINDS[totals["spliced"] % len(KINDS)]
         if run.is_successful and (spliced := splice(run.messages, kind, rng)):
-            count(replay(spliced)[-REPEATS:], "spliced", kind)
+            count(spliced, -REPEATS, "spliced", kind)
     print(f"{'':16}{'runs':>6}{'flagged':>9}{'runaway':>9}")
     for row in ("successful", "failed", "spliced", *KINDS):
         print(f"{row:16}{totals[row]:6}{flagged[row]:9}{runaways[row]:9}")
@@ -227,14 +240,15 @@ def main() -> None:
     parser.add_argument("directory", type=Path, metavar="DIRECTORY")
     parser.add_argument("--half", choices=HALVES, default="held-out")
     parser.add_argument("--in-process", action="store_true", help="skip the gateway; much faster")
+    parser.add_argument("--step-counter", action="store_true", help="add one to each result")
     options = parser.parse_args()
     if not options.directory.is_dir():
         parser.error(f"not a directory: {options.directory}")
     runs = read_runs(options.directory, options.half)
     if options.in_process:
-        raise SystemExit(not score(runs, replay_in_process))
+        raise SystemExit(not score(runs, replay_in_process, counts_steps=options.step_counter))
     with real_gateway() as replay:
-        is_met = score(runs, replay)
+        is_met = score(runs, replay, counts_steps=options.step_counter)
     raise SystemExit(not is_met)
 
 

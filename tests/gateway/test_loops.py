@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pickle
 import random
+import string
 import uuid
 
 import pytest
@@ -118,6 +119,10 @@ def identifier(number):
     return str(uuid.UUID(int=random.Random(number).getrandbits(128)))
 
 
+def token(number, alphabet, length):
+    return "".join(random.Random(number).choices(alphabet, k=length))
+
+
 def is_runaway(records):
     return any(record.loop and record.loop.is_runaway for record in records)
 
@@ -159,7 +164,63 @@ BATCHES = {
     "orders": lambda n: ("process_next", {}, f"Processed order {identifier(n)}"),
     "listings": lambda n: ("more", {}, " ".join(identifier(n * 9 + i) for i in range(9))),
     "progress": lambda n: ("work", {}, f"{n} of 30 done"),
+    "missing records": lambda n: ("get", {"id": n}, f"404 Not Found (ref {identifier(n)})"),
+    "shorter ids": lambda n: ("pop", {}, f"Processed order {token(n, BASE62, 12)}"),
+    "cursors": lambda n: ("more", {}, f'{{"error": null, "next": "{token(n, BASE62, 22)}"}}'),
+    "no failures": lambda n: ("work", {}, f"batch {n}: 0 failed, errors: 0"),
+    "some failures": lambda n: ("work", {}, f"{n} passed, 2 failed"),
+    "not ready": lambda n: ("fetch", {}, f"Error: not ready, {n}% of {n}/30"),
+    "error log": lambda n: ("more", {}, "".join(f"error: row {n * 9 + i}\n" for i in range(9))),
+    "bare steps": lambda n: ("poll", {}, f"Step {n}/30"),
+    "finished steps": lambda n: ("poll", {}, f"Step {n} of 30 done"),
+    "json steps": lambda n: ("poll", {}, f'{{"step": {n}, "state": "busy"}}'),
+    "training": lambda n: ("poll", {}, f"[step {n * 50}] no checkpoint yet"),
 }
+BASE62 = string.ascii_letters + string.digits
+IDS = {
+    "hex": lambda n: token(n, "0123456789abcdef", 20),
+    "short hex": lambda n: token(n, "0123456789abcdef", 8),
+    "base62": lambda n: "req_" + token(n, BASE62, 10),
+    "uuid": identifier,
+    "number": lambda n: token(n, string.digits, 5 + n % 6),
+    "counter": lambda n: n + 1,
+}
+FAILURES = [
+    "401 Unauthorized (ref {})",
+    '{{"error": {{"message": "bad key"}}, "id": "{}"}}',
+    "<returncode>1</returncode>\n<output>[{}] no luck</output>",
+    "Request {} failed.",
+]
+COUNTERS = [
+    lambda n, text: f"[step {n}] {text}",
+    lambda n, text: f"Turn {n}/250\n{text}",
+    lambda n, text: f"{text}\nYou have {105 - n} steps remaining.",
+    lambda n, text: f"{text}\n<iteration>{n}</iteration>",
+]
+
+
+@pytest.mark.parametrize("kind", IDS)
+@pytest.mark.parametrize("failure", FAILURES)
+def test_an_action_that_keeps_failing_is_a_runaway(failure, kind):
+    assert is_runaway(Job().run(lambda n: ("get", {}, failure.format(IDS[kind](n))), count=10))
+
+
+@pytest.mark.parametrize("counted", COUNTERS)
+@pytest.mark.parametrize("kind", LOOPS | BATCHES)
+def test_a_step_counter_changes_no_verdict(kind, counted):
+    def step_at(number):
+        *action, result = (LOOPS | BATCHES)[kind](number)
+        return *action, counted(number + 3, result)
+
+    if "steps" not in kind:  # Those advance with the harness, and cannot be told from it.
+        assert is_runaway(Job().run(step_at, count=14)) == (kind in LOOPS)
+
+
+def test_a_counter_that_outlasts_actions_belongs_to_the_harness():
+    def step_at(number):
+        return "read", {"path": "abc"[min(number, 2)]}, f'{{"step": {number}, "text": "same"}}'
+
+    assert is_runaway(Job().run(step_at, count=12))
 
 
 @pytest.mark.parametrize("kind", LOOPS)

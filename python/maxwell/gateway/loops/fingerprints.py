@@ -31,6 +31,46 @@ _LABEL_LENGTH_MAX: Final = 24
 _ATTEMPT: Final = re.compile(r"([Aa]ttempts?|[Rr]etry|[Rr]etries|\b[Tt]ry|nonce)(\W{1,5}|_)\d+")
 _DIGITS: Final = re.compile(r"\d+")
 _ERROR: Final = re.compile(r"\W{0,3}(?:Error\b|ERROR\b|error: |Traceback )")
+_HEAD_LENGTH: Final = 256
+"""A failure is announced this close to the start, and a step counter this close to either end."""
+_FAILURE: Final = re.compile(
+    r"""(?:error|exception|fatal|failure)s?"""
+    r"""(?!["']?\s?[:=]\s?(?:null|none|false|0\b|""|''|\[\]|\{\}))"""
+    r"""(?:["']?\s?[:=(\]]|["'])"""
+    r"""|error [a-z]*\d|^[\s\[\]:]*(?:error|traceback)\b(?!:)|error occurred|server error"""
+    r"""|failed\b(?<!\b0 failed)(?!["']?\s?[:=]\s?(?:\d+\s?(?:[,})\n]|$)|false|null|\[\]))"""
+    r"""|(?:ok|success)["']?\s?[:=]\s?false"""
+    r"""|(?:return|exit|exited with)[ _]?(?:code|status)\W{1,4}[1-9]"""
+    r"""|(?:http(?:/[\d.]+)?|status|code)\W{1,4}[45]\d\d\b"""
+    r"""|unauthori[sz]ed|forbidden|denied|refused|rejected|invalid|unavailable|not found|no such"""
+    r"""|timed out|gateway time|bad (?:gateway|request)|too many requests|rate.limit|exceeded"""
+    r"""|could not|unable to|cannot"""
+)
+"""Matches lowercase text."""
+_FAILURE_EDGE_LENGTH: Final = 384
+_FAILURE_NOISE_MAX: Final = 6
+"""A failure with more IDs, or more numbers, lists records."""
+_TOKEN: Final = re.compile(r"[\w-]{6,}", re.ASCII)
+_PLAIN_WORD: Final = re.compile(r"(?![a-f]+\Z)(?:[A-Z]?[a-z_-]+|[A-Z_-]+|\d{1,7})")
+_NUMBER: Final = re.compile(
+    r"(?P<label>\b(?i:request|call|job|ref|id|error|code) )\d+\b(?![/%]| of )"
+    r"|(?P<progress>(?i:progress|done|processed|completed?|remaining|left|offset|position|page)"
+    r"\W{1,4}[\d.]+|[\d.]+ ?(?:%|(?:/|of )\d+)|\b\d+ (?=[a-z]|[KMG]i?B))"
+    r"|\d+"
+)
+_COUNTER_HINTS: Final = ("step", "turn", "iter", "round", "call", "action", "observation")
+_COUNTER_NAME: Final = r"(?:step|turn|iter(?:ation)?|round|call|action|observation)s?"
+_COUNTER: Final = re.compile(
+    rf"\b(?:(?:remaining[ _])?{_COUNTER_NAME}(?:[ _](?:left|remaining|used|count|number))?"
+    r"""[ _:=#>"']{1,4}(\d{1,6})\b(?: ?(?:/|of) ?\d+)?"""
+    rf"|(?:you have )?(\d{{1,6}})(?: ?(?:/|of) ?\d+)? (?:tool )?{_COUNTER_NAME} "
+    r"(?:left|remain(?:ing)?|used))",
+    re.IGNORECASE | re.ASCII,
+)
+_ASIDE: Final = re.compile(r"(?:^|[\n\[(<|>]|\. )[ #*=-]*\Z")
+"""Precedes a counter that is set apart from the tool's own output."""
+_PROGRESS: Final = re.compile(r"done|complet|finish|progress|running|processing|train|building|%")
+_LETTER: Final = re.compile(r"[^\W\d]")
 
 
 class Fingerprint(NamedTuple):
@@ -41,14 +81,20 @@ class Fingerprint(NamedTuple):
         similar: a hash that also ignores what may be either noise or the name of a record.
         sample: the start and end of the text, without noise.
         size_bytes: the length of the text that `sample` stands for.
-        is_error: whether a result reports a failure.
+        unsampled: a hash of the part of that text which is not in `sample`.
+        is_error: whether a result starts with an error.
+        counters: the values of a result's step counters, which the other fields leave out.
+        has_aside: whether they look like a harness's note, and not like the progress of a task.
     """
 
     exact: int
     similar: int
     sample: bytes
     size_bytes: int
+    unsampled: int
     is_error: bool = False
+    counters: tuple[int, ...] = ()
+    has_aside: bool = False
 
 
 def of_action(text: str) -> Fingerprint:
@@ -60,12 +106,74 @@ def of_action(text: str) -> Fingerprint:
 
 def of_result(text: str) -> Fingerprint:
     """Masks times, counts of attempts and the IDs of requests."""
+    text, counters, has_aside = _take_counters(text)
     edges, middle = _split(text)
     may_have_id = b"0" * 12 in edges.encode(errors="replace").translate(_HEX_TO_ZERO)
     edges, id_count = _ID.subn(_mask_if_noise, edges) if may_have_id else (edges, 0)
     edges = _mask_attempts(_TIME.sub("#", edges))
     similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
-    return _fingerprint(edges, similar, middle)._replace(is_error=bool(_ERROR.match(text)))
+    return _fingerprint(edges, similar, middle)._replace(
+        is_error=bool(_ERROR.match(text)),
+        counters=counters,
+        has_aside=has_aside,
+    )
+
+
+def _take_counters(text: str) -> tuple[str, tuple[int, ...], bool]:
+    """Returns a text without the step counters at its ends, their values, and `has_aside`."""
+    end = max(_HEAD_LENGTH, len(text) - _HEAD_LENGTH)
+    spans = [(0, len(text))] if end == _HEAD_LENGTH else [(0, _HEAD_LENGTH), (end, len(text))]
+    found = [
+        match
+        for start, stop in spans
+        if _may_have_counter(text[start:stop])
+        for match in _COUNTER.finditer(text, start, stop)
+    ]
+    if not found:
+        return text, (), False
+    starts, stops = [0, *(m.end() for m in found)], [*(m.start() for m in found), len(text)]
+    rest = "".join(text[start:stop] for start, stop in zip(starts, stops, strict=True))
+    has_aside = bool(_LETTER.search(rest)) and any(map(_is_aside, found))
+    return rest, tuple(int(match[1] or match[2]) for match in found), has_aside
+
+
+def _is_aside(counter: re.Match[str]) -> bool:
+    text, start, end = counter.string, counter.start(), counter.end()
+    if not _ASIDE.search(text[max(0, start - 8) : start]):
+        return False
+    line = text[max(0, start - 80) : start].rpartition("\n")[2]
+    line += text[end : end + 80].partition("\n")[0]
+    return not _PROGRESS.search(line.lower())
+
+
+def _may_have_counter(text: str) -> bool:
+    """Is much faster than a search for `_COUNTER`."""
+    return any(map(text.lower().replace("return", "").__contains__, _COUNTER_HINTS))
+
+
+def failure_hash(result: Fingerprint) -> int | None:
+    """Returns a hash that ignores a failure's IDs and numbers, except for measures of progress.
+
+    Returns None for any other result. This is slow, so call it only for a repeated action.
+    """
+    text = result.sample.decode(errors="replace")
+    if not _FAILURE.search(text[:_HEAD_LENGTH].lower()):
+        return None
+    ends, middle = _split(text, _FAILURE_EDGE_LENGTH)
+    masks = ends.count("\0")
+    for pattern, mask in ((_TOKEN, _mask_token), (_NUMBER, _mask_number)):
+        masked = pattern.sub(mask, ends)
+        if masked.count("\0") - masks <= _FAILURE_NOISE_MAX:
+            ends, masks = masked, masked.count("\0")
+    return hash((ends, middle, result.unsampled))
+
+
+def _mask_token(found: re.Match[str]) -> str:
+    return found[0] if _PLAIN_WORD.fullmatch(found[0]) else "\0"
+
+
+def _mask_number(found: re.Match[str]) -> str:
+    return found["progress"] or f"{found['label'] or ''}\0"
 
 
 def _mask_attempts(text: str) -> str:
@@ -79,15 +187,17 @@ def _mask_if_noise(found: re.Match[str]) -> str:
     return "#" if label else found[0]
 
 
-def _split(text: str) -> tuple[str, str]:
-    if len(text) <= 2 * _EDGE_LENGTH:
+def _split(text: str, edge_length: int = _EDGE_LENGTH) -> tuple[str, str]:
+    if len(text) <= 2 * edge_length:
         return text, ""
-    return text[:_EDGE_LENGTH] + text[-_EDGE_LENGTH:], text[_EDGE_LENGTH:-_EDGE_LENGTH]
+    return text[:edge_length] + text[-edge_length:], text[edge_length:-edge_length]
 
 
 def _fingerprint(exact: str, similar: str, middle: str) -> Fingerprint:
     sample = exact.encode(errors="replace")
     size_bytes = len(sample) + len(middle)
+    unsampled = hash((sample[SAMPLE_BYTES // 2 : -SAMPLE_BYTES // 2], middle))
     if len(sample) > SAMPLE_BYTES:
         sample = sample[: SAMPLE_BYTES // 2] + sample[-SAMPLE_BYTES // 2 :]
-    return Fingerprint(hash((exact, middle)), hash((similar, middle)), sample, size_bytes)
+    hashes = hash((exact, middle)), hash((similar, middle))
+    return Fingerprint(*hashes, sample, size_bytes, unsampled)
