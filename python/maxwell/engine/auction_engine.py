@@ -21,6 +21,7 @@ from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.idle_jobs import IdleJobs
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
+from maxwell.engine.core.spending_limits import mark_default_funds
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE, WorkDir, child_environment
 from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess, Withdrawn
 from maxwell.engine.drivers.wasm.calibration import check_idle_power
@@ -188,7 +189,7 @@ class AuctionEngine(Engine):
         self._results = ResultSubsystem(self, self.processes)
         self.predictions = PredictionSubsystem(self, self._results, self._workdir.directory)
         for process in fleet.processes:
-            self.add(process, admitted[process.name])
+            self.add(mark_default_funds(process), admitted[process.name])
         self.scheduler = self.cell_pool = self._runtime.cell_pool(clock, self.energy, config)
         stack.callback(self.cell_pool.close)
         self.placement = Placement(

@@ -282,6 +282,8 @@ class LocalJobs:
             if process.top_up or process.default_budget_uj:
                 reserved_uj = await self._top_ups.reserve_initial(row, process.energy_max_uj)
                 process = replace(process, reserved_uj=reserved_uj)
+            elif process.has_default_funds:  # It needs more only if its model calls wait.
+                process = replace(process, reserved_uj=process.funds_uj)
         if row.node != row.home:
             process = replace(process, home_account=row.account)
         if row.retry_delay_ns:

@@ -30,6 +30,7 @@ from maxwell.daemon.rpc.messages import (
     Submit,
     SubmittedReward,
 )
+from maxwell.engine.core.spending_limits import mark_default_funds
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
 from maxwell.units import PPM, parse_cost_microusd, parse_daily_cost_microusd, parse_energy_uj
@@ -249,6 +250,8 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     processes = (
         _with_masks(_with_umask(p, body.umask), body.masked_files) for p in fleet.processes
     )
+    if "funds" not in (body.process or {}):
+        processes = map(mark_default_funds, processes)
     return Submit(
         id=body.id,
         processes=tuple(_within_size_limit(processes)),

@@ -397,6 +397,8 @@ class ProcessList(msgspec.Struct, frozen=True, tag="processes"):
     """The response to requests that list, get or modify processes."""
 
     processes: list[Process]
+    is_rent_only: bool = False
+    """For `SetReserved`: whether the only top-ups are the rent while its model calls wait."""
 
 
 class SubmitResult(msgspec.Struct, frozen=True, tag="names"):

@@ -491,7 +491,7 @@ class RequestDispatcher:
             ):
                 return self._reservations.handle(operation)
             case messages.SetReserved(name=name, credits=credits):
-                return messages.ProcessList(self._set_reserved(name, credits))
+                return self._set_reserved(name, credits)
             case messages.GetUsage(pid=pid, name=name):
                 found = self._exited.get(pid)
                 used = final_usage(found.record) if found and found.process.name == name else Used()
@@ -624,12 +624,12 @@ class RequestDispatcher:
         self._engine.wake(entry)
         return process_status(entry)
 
-    def _set_reserved(self, name: str, credits: int) -> list[api.Process]:
+    def _set_reserved(self, name: str, credits: int) -> messages.ProcessList:
         entry = self._require_active(name)
         if entry.config.reserved_uj is None:
-            return []
+            return messages.ProcessList([])
         entry.config = replace(entry.config, reserved_uj=max(entry.config.reserved_uj, credits))
-        return [process_status(entry)]
+        return messages.ProcessList([process_status(entry)], entry.is_repaid_while_waiting)
 
     def _rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._require_active(operation.name)

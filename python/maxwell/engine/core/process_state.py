@@ -223,6 +223,11 @@ class ProcessEntry:
         """Why the process waits for credits, in words; empty if it does not."""
         self.call_wait = ""
         """Why its model calls wait for a rate limit, in words; empty if none does."""
+        self.waiting_rent_credits = 0
+        """The rent that it has paid while `call_wait` was set, if it has default funds."""
+        self.repaid_rent_credits = 0
+        """The part of that rent which top-ups have returned to its balance."""
+        self._was_waiting = False
         self.refilled_credits = 0
         """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
@@ -266,6 +271,15 @@ class ProcessEntry:
     def is_refilled(self) -> bool:
         """Whether the process's balance is refilled from its account."""
         return bool(self.config.top_up or self.config.default_budget_uj)
+
+    @property
+    def is_repaid_while_waiting(self) -> bool:
+        """Whether its only top-ups are the rent for the time that its model calls wait."""
+        return self.config.has_default_funds and not self.is_refilled
+
+    @property
+    def unrepaid_rent_credits(self) -> int:
+        return self.waiting_rent_credits - self.repaid_rent_credits
 
     def is_low(self, slot: Slot) -> bool:
         """Returns whether `slot` shows that rent will soon use up the process's balance."""
@@ -478,6 +492,10 @@ class ProcessEntry:
 
     def update_meter(self, now_ns: int, slot: Slot) -> None:
         """Stores the latest usage counters and adds a sample to the one-second power average."""
+        is_waiting = bool(self.call_wait)
+        if (is_waiting or self._was_waiting) and self.is_repaid_while_waiting:
+            self.waiting_rent_credits += max(0, slot.rent - (self.slot or slot).rent)
+        self._was_waiting = is_waiting
         self.slot = slot
         self.seen_ns = now_ns
         self._trend.append((now_ns, self.energy_uj, slot.purse + slot.escrow + slot.stake))

@@ -32,7 +32,8 @@ class TopUps:
 
     A process is normally refilled to its initial funds, or within its `WorkingBalance`. If no other
     process can draw on an account, now or later, the account's `top_up` processes share all of its
-    credits instead.
+    credits instead. A command with default funds is refilled only with the rent that it pays while
+    its model calls wait.
 
     Args:
         economy: the node's economy.
@@ -62,10 +63,13 @@ class TopUps:
             income: the credits that each account received in this epoch.
             now_ns: the current time on the node's clock.
         """
+        self._refills = {}
         recipients: dict[str, list[ProcessEntry]] = {}
         for entry in entries:
             if entry.is_refilled and entry.is_alive:
                 recipients.setdefault(entry.config.account, []).append(entry)
+            elif entry.unrepaid_rent_credits and entry.is_alive:
+                self._repay_rent(entry)
         shared: set[str] = set()
         pending = dict.fromkeys(recipients, 0)
         for entry in entries if recipients else ():
@@ -79,7 +83,6 @@ class TopUps:
                 entry.config.start_after_ns <= now_ns and not entry.awaits_resources
             ):
                 pending[account] += entry.start_credits
-        self._refills = {}
         for account, group in recipients.items():
             for entry in group:
                 entry.account_reserved_credits = pending[account]
@@ -96,6 +99,14 @@ class TopUps:
             entry.pid: entry.local_uj for group in recipients.values() for entry in group
         }
         return self._refills
+
+    def _repay_rent(self, entry: ProcessEntry) -> None:
+        """Pays the rent of a job's wait from its account, ahead of the account's other top-ups."""
+        owed, ledger = entry.unrepaid_rent_credits, self._ledger
+        is_small = owed < ledger.lease_balance(entry.pid) // SLACK_DIVISOR
+        if not (self._accepts_jobs and entry.call_wait and is_small):
+            self._pay(entry, min(owed, ledger.balance(entry.config.account)))
+            entry.repaid_rent_credits += self._refills.get(entry.pid, 0)
 
     def _refill_in_daemon(
         self, account: str, group: list[ProcessEntry], received: int, elapsed_ns: int

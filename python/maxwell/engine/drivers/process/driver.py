@@ -495,7 +495,10 @@ class ProcessDriver(CommandDriver):
         left = (
             economy.ledger.statement(entry.pid).balance - entry.parked_credits - entry.gpu_owed_uj
         )
+        if owed := entry.unrepaid_rent_credits:
+            left += within_reservation(entry, min(owed, economy.ledger.balance(config.account)))
         funded = received_credits(economy.ledger, entry) + entry.carried_uj
+        funded -= entry.repaid_rent_credits
         least = shutdown_reserve(entry, funded)
         if config.top_up or config.default_budget_uj is not None:
             available = economy.ledger.balance(config.account) - entry.account_reserved_credits
