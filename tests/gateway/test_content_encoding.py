@@ -45,7 +45,7 @@ def test_compressed_requests_are_billed():
 def test_undecodable_requests_are_listed_as_refused():
     cases = [
         ("zstd", BODY, 400, "not valid zstd"),
-        ("gzip", gzip.compress(BODY)[:-4], 400, "truncated"),
+        ("gzip", gzip.compress(BODY, mtime=0)[:-4], 400, "truncated"),
         ("br", BODY, 400, "'br' is not supported"),
         ("zstd", zstd.compress(b"") * 2_000, 400, "frames"),
         ("zstd", zstd.compress(bytes(PIECE_BYTES)) * 1_000, 413, "larger than 64 MiB"),
