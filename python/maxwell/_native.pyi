@@ -643,6 +643,22 @@ def outline_history(
     """
 
 @final
+class Auction:
+    """The auction that allocates CPU time. Its methods raise `ValueError` for invalid arguments."""
+
+    def __new__(cls, temperature_log2: int, reserve_ppm: int, seed: bytes) -> Auction: ...
+    def add(self, account: int) -> int:
+        """Adds a sleeping bidder, and returns its ID. `account` selects its random draws."""
+
+    def remove(self, bidder: int) -> None: ...
+    def bid(self, bidder: int, bid_ppm: int, quality_ppm: int) -> None:
+        """Sets a bidder's bid and multiplier, and wakes it."""
+
+    def sleep(self, bidder: int) -> None: ...
+    def decide(self) -> tuple[int, int] | None:
+        """Returns the winner and its price in ppm; None if no bid reaches the reserve price."""
+
+@final
 class EventTemplate:
     """The form of a stream event: literals, with one gap between each pair.
 

@@ -1,6 +1,7 @@
-//! `maxwell._native`: Python bindings for the kernel, gateway and proofs crates. Only converts
-//! types and errors.
+//! `maxwell._native`: Python bindings for the kernel, market, gateway and proofs crates. Only
+//! converts types and errors.
 
+mod auction;
 mod bpf_maps;
 mod errors;
 mod freivalds;
@@ -29,6 +30,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<bpf_maps::SchedulerMaps>()?;
     module.add("BPF_JOB_SLOTS", maxwell_kernel::bpf_maps::JOB_SLOTS)?;
     module.add_class::<guest_benchmark::Measurement>()?;
+    module.add_class::<auction::Auction>()?;
     module.add_class::<grants::Biscuit>()?;
     module.add_class::<gateway::EventTemplate>()?;
     module.add_function(wrap_pyfunction!(gateway::outline_history, module)?)?;
