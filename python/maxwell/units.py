@@ -17,6 +17,7 @@ from typing import Final
 
 from maxwell.errors import ConfigError, near_miss
 
+NS_PER_MS: Final = 1_000_000
 NS_PER_S: Final = 1_000_000_000
 PPM: Final = 1_000_000  # A ratio of one, in parts per million.
 

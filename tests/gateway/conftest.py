@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any
@@ -26,6 +27,7 @@ from maxwell.records.model_bill import ModelBill
 from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true
 
+from .crowd import Agent
 from .provider import Provider, serving
 
 KILOJOULE = 1_000_000_000
@@ -74,9 +76,11 @@ class ThreadGateway(SoleGateway):
 class GatewayHarness:
     """Starts a gateway, polls it in a background thread and creates API clients for it."""
 
-    def __init__(self, gateway: handle.Gateway, environ: dict[str, str]) -> None:
-        self.gateway = gateway
+    def __init__(self, gateway: handle.Gateway, environ: dict[str, str], rates: Any = None) -> None:
+        self.gateway, self.rates = gateway, rates
         self.variables = gateway.start(environ)
+        if rates is not None:
+            gateway.schedule(rates, Agent([]))
         self._clients: list[Any] = []
         self._ended = threading.Event()
         self._loop = threading.Thread(target=self._poll)
@@ -86,6 +90,8 @@ class GatewayHarness:
         while not self._ended.is_set():
             if wait_readable(self.gateway.process, timeout_s=0.02) or self.gateway.is_waiting:
                 self.gateway.process.poll()
+            if self.rates is not None:
+                self.rates.run(time.monotonic_ns())
 
     def openai(self, **options: Any) -> openai.OpenAI:
         address, key = self.variables["OPENAI_BASE_URL"], self.variables["OPENAI_API_KEY"]

@@ -5,10 +5,12 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 from maxwell.gateway.budget import Purse
+from maxwell.gateway.scheduling.scheduler import RateScheduler
 from maxwell.records.energy_cost_pair import NOTHING
 from support.provider import Behavior, serving
 
 from .conftest import GatewayHarness, ThreadGateway
+from .crowd import TERMS
 
 SERVICES = ("openai", "anthropic", "azure", "gemini", "openrouter", "ollama")
 APIS = {
@@ -36,11 +38,13 @@ APIS = {
 
 
 class Session:
-    def __init__(self, provider, purse, environ):
+    def __init__(self, provider, purse, environ, wait_max_s=None, power_mw=None):
         self.provider = provider
         self.invoice = provider.invoice
         self.steps = []
-        self.run = GatewayHarness(ThreadGateway(purse, on_step=self.steps.append), environ)
+        gateway = ThreadGateway(purse, on_step=self.steps.append, wait_max_s=wait_max_s or 0)
+        rates = None if wait_max_s is None else RateScheduler(TERMS, power_mw)
+        self.run = GatewayHarness(gateway, environ, rates)
         self.http = self.run.http()
         self.http.headers["anthropic-version"] = "2023-06-01"
 
@@ -77,12 +81,23 @@ class Session:
 
 
 @contextmanager
-def session(microusd=500_000, energy_uj=None, *, tariff="/nonexistent", **behavior):
-    """Afterwards, checks that no reservation is left and that the invoice is within the limit."""
+def session(
+    microusd=500_000,
+    energy_uj=None,
+    *,
+    tariff="/nonexistent",
+    wait_max_s=None,
+    power_mw=None,
+    **behavior,
+):
+    """Afterwards, checks that no reservation is left and that the invoice is within the limit.
+
+    With `wait_max_s`, calls go through the scheduler.
+    """
     purse = Purse(energy_uj, microusd)
     with serving(Behavior(**behavior)) as provider:
         environ = provider.environ(*SERVICES) | {"MAXWELL_TARIFF": str(tariff)}
-        opened = Session(provider, purse, environ)
+        opened = Session(provider, purse, environ, wait_max_s, power_mw)
         try:
             yield opened
         finally:

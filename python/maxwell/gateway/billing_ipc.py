@@ -10,6 +10,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from maxwell.gateway.rate_limit_ipc import Answer, Clearance, Demand, StatedLimits
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
@@ -47,6 +48,7 @@ class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The model for which this entry is an alias, such as an Azure deployment's model."""
     output_tokens_max: int = 0
     source: str = "own table"
+    limits: StatedLimits | None = None
 
 
 class Provider(msgspec.Struct, frozen=True):
@@ -134,6 +136,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     tariff_file: str
     """Tariff file path, for error messages."""
     read_timeout_s: float
+    wait_max_s: float = 0
+    """How long a call may wait for a rate limit; 0 passes the provider's refusals through."""
     cancelling: frozenset[str] = frozenset()
     """The providers that stop billing a stream when its connection closes."""
     transformers: tuple[ServedTransformer, ...] = ()
@@ -180,7 +184,8 @@ class Granted(msgspec.Struct, tag="granted"):
     reason: str = ""
     """Error message to return to the client if the reservation was denied."""
     delay_ns: int = 0
-    """How long the request waited for other calls to release funds."""
+    """How long the request waited for a rate limit, or for other calls to release funds."""
+    clearance: Clearance | None = None
 
 
 # Messages from the gateway.
@@ -205,6 +210,20 @@ class Reserve(msgspec.Struct, tag="reserve"):
     """If the call states no output maximum, the smallest share of the funds worth taking."""
     useful: Amount | None = None
     """The cost bound with room for a response of the usual length; None means `most`."""
+    demand: Demand | None = None
+
+
+class Withdraw(msgspec.Struct, tag="withdraw"):
+    """Asks for the reply to a `Reserve` instead of any further wait for a rate limit."""
+
+    id: int
+
+
+class Answered(msgspec.Struct, tag="answered"):
+    """Reports the start of a stream, if that cannot wait for its `Settle`. Has no reply."""
+
+    id: int
+    answer: Answer
 
 
 class Extend(msgspec.Struct, tag="extend"):
@@ -224,6 +243,7 @@ class Settle(msgspec.Struct, tag="settle"):
 
     id: int
     call: CallRecord
+    answer: Answer | None = None
 
 
 class Refused(msgspec.Struct, tag="refused"):
@@ -280,7 +300,19 @@ class Load(msgspec.Struct, tag="load", frozen=True):
 Instruction: TypeAlias = Setup | Close | Elsewhere | Release | Retire | Handover
 ToGateway: TypeAlias = Instruction | Granted
 ToOwner: TypeAlias = (
-    Reserve | Extend | Settle | Refused | Split | Join | Closed | Sync | Released | Load | Handover
+    Reserve
+    | Withdraw
+    | Answered
+    | Extend
+    | Settle
+    | Refused
+    | Split
+    | Join
+    | Closed
+    | Sync
+    | Released
+    | Load
+    | Handover
 )
 
 _encoder: Final = msgspec.json.Encoder()

@@ -7,6 +7,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.billing_ipc import (
+    Answered,
     Closed,
     Extend,
     Granted,
@@ -17,10 +18,13 @@ from maxwell.gateway.billing_ipc import (
     Settle,
     Split,
     ToOwner,
+    Withdraw,
 )
 
 if TYPE_CHECKING:
+    from maxwell.gateway.call_wait import CallWait
     from maxwell.gateway.control_channel import ControlChannel
+    from maxwell.gateway.rate_limit_ipc import Answer
     from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallRecord
 
@@ -45,16 +49,21 @@ class BudgetClient:
         least: Amount,
         call: CallRecord,
         mode: ReserveMode,
-        enough: Amount | None = None,
-        useful: Amount | None = None,
+        enough: Amount | None,
+        useful: Amount | None,
+        wait: CallWait,
     ) -> Granted:
-        """Requests a reservation, possibly waiting for other calls to release funds."""
+        """Requests a reservation, possibly waiting for a rate limit or for funds."""
         request_id = next(self._request_ids)
         self._unanswered.add(request_id)
-        granted = await self._request(
-            Reserve(request_id, purse, most, least, call, mode, enough, useful), request_id
-        )
+        request = Reserve(request_id, purse, most, least, call, mode, enough, useful, wait.demand())
+        wait.watch(lambda: self._send(Withdraw(request_id)))
+        try:
+            granted = await self._request(request, request_id)
+        finally:
+            wait.unwatch()
         self._unanswered.remove(request_id)
+        wait.on_reply(granted)
         return granted
 
     async def extend(self, number: int, most: Amount, least: Amount) -> Granted:
@@ -73,9 +82,13 @@ class BudgetClient:
         request_id = next(self._request_ids)
         return await self._request(Split(request_id, purse, *ceilings, key, requires), request_id)
 
-    def settle(self, number: int, call: CallRecord) -> None:
-        """Reports a reserved call's actual cost."""
-        self._send(Settle(number, call))
+    def answered(self, number: int, answer: Answer) -> None:
+        """Reports what the start of a stream says about the provider's limits."""
+        self._send(Answered(number, answer))
+
+    def settle(self, number: int, call: CallRecord, answer: Answer | None) -> None:
+        """Reports a reserved call's actual cost, and the answer that has not been reported yet."""
+        self._send(Settle(number, call, answer))
 
     async def refused(self, call: CallRecord) -> None:
         """Reports a call that was rejected before it was forwarded.

@@ -2,7 +2,8 @@
 
 A call that does not fit waits while calls in flight may release funds for it, whichever job made
 them. Only then is its output limit lowered to what is left. A budget's calls start in order of
-arrival; `shared_limits` orders those of different jobs.
+arrival; `shared_limits` orders those of different jobs. A call that must first wait for a rate
+limit is handed to `scheduling`, and comes back when it is its turn.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
     from maxwell.gateway.budget import Balance, Purse, Reservation
     from maxwell.gateway.budget_hooks import PurseOwner
     from maxwell.gateway.concurrent_shares import Funds
+    from maxwell.gateway.rate_limit_ipc import Clearance
+    from maxwell.gateway.scheduling.job_calls import JobCalls
+    from maxwell.gateway.scheduling.provider_limit import Shortage
     from maxwell.gateway.shared_limits import LimitMember, LimitRoom, SharedLimit
     from maxwell.records.model_bill import CallRecord
     from maxwell.util.clock import Clock
@@ -45,6 +49,7 @@ class Decision(NamedTuple):
     """The reserved amount, or None if the request is denied."""
     left: tuple[int | None, int | None]
     delay_ns: int
+    clearance: Clearance | None = None
 
 
 class _Wait(NamedTuple):
@@ -52,6 +57,8 @@ class _Wait(NamedTuple):
     """The limit at which to queue; None if the call waits only for its own job's calls."""
     need: int = 0
     """The amount that the call needs of that limit."""
+    shortage: Shortage | None = None
+    """The rate limit for which it waits instead."""
 
 
 class _BudgetCalls:
@@ -78,6 +85,7 @@ class CallAdmission:
         in_flight: the reserved calls, by request ID.
         waiting: the requests that have no answer yet, oldest first.
         needs_retry: whether a call waits outside the queue of a shared limit.
+        turns: the calls' places at rate limits, if the owner schedules them.
     """
 
     def __init__(self, purses: Mapping[int, Purse], owner: PurseOwner, clock: Clock) -> None:
@@ -88,6 +96,7 @@ class CallAdmission:
         self.in_flight: Final[dict[int, InFlightCall]] = {}
         self.waiting: Final[dict[int, Reserve]] = {}
         self.needs_retry = False
+        self.turns: JobCalls | None = None
         self._since_ns: dict[int, int] = {}
         self._queued: dict[int, tuple[SharedLimit, Ticket]] = {}
         self._budgets: dict[int, _BudgetCalls] = {}
@@ -121,6 +130,12 @@ class CallAdmission:
                 outcome = _Wait()
             elif purse is not None:
                 outcome = self._reserve(request, ticket, now_ns)
+                if isinstance(outcome, _Wait) and outcome.shortage is not None:
+                    assert self.turns is not None
+                    self._since_ns[request.id] = ticket.since_ns
+                    self._remove(request)
+                    self.turns.hold(request, outcome.shortage, now_ns)
+                    continue
                 if isinstance(outcome, _Wait) and may_wait:
                     blocked.add(request.purse)
                     self.needs_retry |= outcome.limit is None
@@ -128,15 +143,27 @@ class CallAdmission:
                 self._since_ns[request.id] = ticket.since_ns
                 self._move(ticket, outcome)
                 continue
-            amount = None
+            amount = clearance = None
             if purse is not None and outcome is not None and not isinstance(outcome, _Wait):
                 amount = outcome.amount
                 self.in_flight[request.id] = InFlightCall(
                     request.purse, purse, outcome, request.call
                 )
                 self._count(request.purse, amount, 1)
+                if self.turns is not None:
+                    clearance = self.turns.on_reserved(request, now_ns)
+            elif self.turns is not None:
+                self.turns.on_denied(request, now_ns)
             self._remove(request)
-            yield Decision(request, amount, available(purse), now_ns - ticket.since_ns)
+            self._since_ns.pop(request.id, None)
+            yield Decision(request, amount, available(purse), now_ns - ticket.since_ns, clearance)
+
+    def take_overdue(self) -> Iterator[Decision]:
+        """Denies the requests that may not wait for a rate limit any longer."""
+        while self.turns is not None and self.turns.overdue:
+            request, clearance = self.turns.overdue.pop(0)
+            delay_ns = self._clock.monotonic_ns() - self._since_ns.pop(request.id)
+            yield Decision(request, None, (None, None), delay_ns, clearance)
 
     def extend(self, number: int, most: Amount, least: Amount) -> Amount | None:
         """Adds to the reservation of a call in flight without waiting; see `Purse.extend`."""
@@ -165,6 +192,9 @@ class CallAdmission:
         """Forgets the requests that have no answer."""
         for request in list(self.waiting.values()):
             self._remove(request)
+        if self.turns is not None:
+            self.turns.drop_waiting()
+        self._since_ns.clear()
         self.needs_retry = False
 
     def forget_if_closed(self, number: int) -> None:
@@ -177,7 +207,6 @@ class CallAdmission:
 
     def _remove(self, request: Reserve) -> None:
         del self.waiting[request.id]
-        self._since_ns.pop(request.id, None)
         self._dequeue(request.id)
         if (budget := self._budgets.get(request.purse)) is not None:
             budget.waiting -= 1
@@ -235,6 +264,10 @@ class CallAdmission:
             amount = scaled_down(amount, request.enough, shares)
             if request.mode == "immediate" and not fits(amount, shares):
                 return None  # The call's next offer has a tighter bound.
+        if self.turns is not None and (shortage := self.turns.shortage(request, now_ns)):
+            # If offers were denied after their turns, the limit would go to the order of arrival.
+            is_futile = request.mode == "immediate" and not fits(request.least, available(purse))
+            return None if is_futile else _Wait(shortage=shortage)
         is_contended = any(member.limit.may_delay(ticket, now_ns) for member, _ in limits)
         funds = None if is_contended else purse.reserve(amount)
         if funds is None:

@@ -50,6 +50,7 @@ class Refusal(Exception):
         self.kind = kind
         self.message = message
         self.is_recorded = is_recorded
+        self.retry_after_ms = 0
 
     def __reduce__(self) -> tuple[object, ...]:
         return Refusal, (self.kind, self.message), self.__dict__

@@ -23,6 +23,7 @@ from maxwell.gateway.billing_ipc import (
     FALLBACK_NAME,
     NO_JOB,
     Account,
+    Answered,
     Close,
     Closed,
     Extend,
@@ -37,12 +38,14 @@ from maxwell.gateway.billing_ipc import (
     TariffEntry,
     ToGateway,
     ToOwner,
+    Withdraw,
     write,
 )
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.call_admission import CallAdmission, available
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.providers import BEDROCK, OPENAI
+from maxwell.gateway.scheduling.job_calls import JobCalls
 from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING
@@ -53,6 +56,9 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.budget import Purse
     from maxwell.gateway.gateway_process import GatewayProcess
+    from maxwell.gateway.rate_limit_ipc import Answer
+    from maxwell.gateway.scheduling.queued_call import CallBidder
+    from maxwell.gateway.scheduling.scheduler import RateScheduler
     from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import ModelBill
 
@@ -80,6 +86,7 @@ class Gateway:
         key: The API key, if the program already has one, as a restored VM does. It is valid
             only on the Unix socket.
         guest_port: The port at which such a program reaches the gateway.
+        wait_max_s: How long a call may wait for a rate limit; see `schedule`.
 
     Attributes:
         calls: The calls that are waiting or in flight.
@@ -104,12 +111,14 @@ class Gateway:
         owner: PurseOwner | None = None,
         key: str = "",
         guest_port: int = 0,
+        wait_max_s: float = 0,
     ) -> None:
         self.process: Final = process
         self._purses: dict[int, Purse] = {0: purse}
         self._sub_budget_keys: dict[int, Split] = {}
         self._tariff = tariff
         self._read_timeout_s = read_timeout_s
+        self._wait_max_s = wait_max_s
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -162,7 +171,10 @@ class Gateway:
         )
         if (price := fallback_price_microusd) is not None:
             user_tariff[FALLBACK_NAME] = TariffEntry(
-                input_microusd=price[0], output_microusd=price[1], source="fallback price"
+                input_microusd=price[0],
+                output_microusd=price[1],
+                source="fallback price",
+                limits=user_tariff.get(FALLBACK_NAME, TariffEntry()).limits,
             )
         granted = self._purses[0]
         known = providers(environ)
@@ -204,6 +216,7 @@ class Gateway:
             own=user_tariff,
             tariff_file=str(path),
             read_timeout_s=self._read_timeout_s,
+            wait_max_s=self._wait_max_s,
             cancelling=cancelling_providers(environ, known),
             transformers=tuple(transformers),
             core_power_mw=core_power_mw,
@@ -218,6 +231,10 @@ class Gateway:
             ) from error
         self.number = self.process.add(self)
         return found
+
+    def schedule(self, scheduler: RateScheduler, bidder: CallBidder) -> None:
+        """Has the calls of a job that has started share rate limits with other jobs."""
+        self.calls.turns = JobCalls(scheduler, self.number, bidder, self._resume)
 
     def setup(self) -> Setup | None:
         """Returns the message that announces the job to a new worker; None if the job is over."""
@@ -284,6 +301,8 @@ class Gateway:
                 self.serve()
             self.serve()
             self._charge_unfinished()
+            if self.calls.turns is not None:
+                self.calls.turns.close()
             self.process.remove(self.number)
             self.number = NO_JOB
         for number in [number for number in self._purses if number]:
@@ -321,8 +340,10 @@ class Gateway:
                 self._settle(number, msgspec.structs.replace(held.call, failed=True))
         self._owner.on_served()
 
-    def _settle(self, number: int, call: CallRecord) -> None:
+    def _settle(self, number: int, call: CallRecord, answer: Answer | None = None) -> None:
         held = self.calls.in_flight[number]
+        if self.calls.turns is not None:
+            self.calls.turns.on_settled(number, call, answer, self.process.clock.monotonic_ns())
         overrun = self.calls.settle(number, call.used)
         self._record_step(
             CallStep("settled", number, held.number, call, call.used, overrun=overrun)
@@ -348,8 +369,14 @@ class Gateway:
                 self.calls.add(request)
             case Extend() as request:
                 self._extend(request)
-            case Settle(id=number, call=call):
-                self._settle(number, call)
+            case Settle(id=number, call=call, answer=answer):
+                self._settle(number, call, answer)
+            case Withdraw(id=number):
+                if self.calls.turns is not None:
+                    self.calls.turns.withdraw(number, self.process.clock.monotonic_ns())
+            case Answered(id=number, answer=answer):
+                if self.calls.turns is not None:
+                    self.calls.turns.on_answer(number, answer, self.process.clock.monotonic_ns())
             case Refused(call=call):
                 self._record_step(CallStep("refused", 0, 0, call, NOTHING))
             case Split() as request:
@@ -402,10 +429,21 @@ class Gateway:
 
     def _serve_waiting(self) -> None:
         """Answers the requests that need not wait, once earlier reservations are committed."""
-        if not (self._release_committed() and self.calls.waiting):
-            return
-        for request, amount, left, delay_ns in self.calls.decide(self.number):
-            reply = Granted(request.id, amount, left, delay_ns=delay_ns)
+        if self._release_committed() and self.calls.waiting:
+            self._decide()
+        for request, _, left, delay_ns, clearance in self.calls.take_overdue():
+            self._send(Granted(request.id, None, left, delay_ns=delay_ns, clearance=clearance))
+
+    def _resume(self, request: Reserve) -> None:
+        """Decides at once, because the next turn depends on whether this call starts."""
+        self.calls.add(request)
+        self._decide()
+        self._serve_waiting()
+        self._owner.on_served()
+
+    def _decide(self) -> None:
+        for request, amount, left, delay_ns, clearance in self.calls.decide(self.number):
+            reply = Granted(request.id, amount, left, delay_ns=delay_ns, clearance=clearance)
             if amount is not None:
                 self._record_step(
                     CallStep("reserved", request.id, request.purse, request.call, amount)

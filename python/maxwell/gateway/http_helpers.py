@@ -154,9 +154,12 @@ def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> 
 
 def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
     """Builds an SDK-compatible error response that disables retries for permanent errors."""
+    headers = {} if refusal.may_retry else {"x-should-retry": "false"}
+    if wait_ms := refusal.retry_after_ms:
+        headers = {"retry-after": str(-(-wait_ms // 1_000)), "retry-after-ms": str(wait_ms)}
     return web.Response(
         status=refusal.status,
         body=refusal.body(protocol),
         content_type="application/json",
-        headers=None if refusal.may_retry else {"x-should-retry": "false"},
+        headers=headers,
     )

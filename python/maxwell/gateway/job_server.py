@@ -29,6 +29,7 @@ from maxwell.gateway.loops.conversations import Conversations
 from maxwell.gateway.loops.steps import latest_step
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
+from maxwell.gateway.model_servers.slot_probe import may_have_slots, probe_slots
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.protocols.bedrock import Invoke, inspect_headers, reject_surcharges
 from maxwell.gateway.providers import BEDROCK, OPENAI, PROVIDERS
@@ -223,6 +224,8 @@ class JobServer:
             self._tariff.check_price(
                 upstream.terms(model), model, upstream.name, upstream.address, parsed.context
             )
+        if may_have_slots(upstream, parsed.model):
+            await probe_slots(request, upstream)
         call_type = Call if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
         step = await with_history(
@@ -246,6 +249,7 @@ class JobServer:
             self._upstreams[name] = Upstream(
                 name, provider, self._pool, self._tariff, self._setup.read_timeout_s, learned
             )
+            self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].stops_billing = name in self._setup.cancelling
         return self._upstreams[name]
 

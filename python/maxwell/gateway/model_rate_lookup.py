@@ -23,6 +23,8 @@ from maxwell.units import format_power
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.gateway.rate_limit_ipc import StatedLimits
+
 _CACHED_MODELS: Final = 1_000
 _FIRST_RESERVATION_MS: Final = 100
 """CPU time that a call to a metered server reserves at first: two polls of one busy core."""
@@ -39,6 +41,7 @@ class ModelRates(NamedTuple):
         is_published: whether the model has a published price, even if the tariff overrides it.
         own_output_max: the length at which the provider itself ends a response.
         name: the model that an alias stands for, or else the requested name.
+        limits: the rate limits that the tariff file states.
     """
 
     prices: Prices | None
@@ -49,6 +52,7 @@ class ModelRates(NamedTuple):
     is_published: bool = False
     own_output_max: int | None = None
     name: str = ""
+    limits: StatedLimits | None = None
 
     @property
     def cost_source(self) -> str:
@@ -159,6 +163,8 @@ class Tariff:
         fallback = self._entries.get(FALLBACK_NAME)
         if terms.prices is None and fallback is not None and fallback.input_microusd is not None:
             terms = terms._replace(prices=prices_from_tariff(model.lower(), fallback, {}))
+        if terms.limits is None and fallback is not None:
+            terms = terms._replace(limits=fallback.limits)
         return terms
 
     def _matches(self, name: str) -> list[TariffEntry]:
@@ -193,7 +199,7 @@ class Tariff:
             terms = terms._replace(joules=joules)
         if entry.output_tokens_max:
             terms = terms._replace(output_max=entry.output_tokens_max, own_output_max=None)
-        return terms
+        return terms if entry.limits is None else terms._replace(limits=entry.limits)
 
 
 def metered_rates(core_power_mw: int) -> ModelRates:

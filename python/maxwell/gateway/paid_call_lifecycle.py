@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import closing, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.abandoned_calls import can_cancel, close_when_abandoned, timeout_when_abandoned
+from maxwell.gateway.call_demand import DemandEstimate
 from maxwell.gateway.call_estimate import CallEstimate
+from maxwell.gateway.call_wait import CallWait, Declined
 from maxwell.gateway.client_stream import ClientStream
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_client.errors import MalformedHead, NotSent, ProviderError
@@ -25,6 +28,13 @@ from maxwell.gateway.job_limits import is_disconnected
 from maxwell.gateway.loops.replies import Reply
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
+from maxwell.gateway.rate_limit_ipc import Answer
+from maxwell.gateway.rate_limit_signals import (
+    ERROR_BYTES_MAX,
+    error_summary,
+    read_counts,
+    read_error,
+)
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.response_reader import StreamReader, read_body
 from maxwell.gateway.stream_parser import (
@@ -47,10 +57,12 @@ if TYPE_CHECKING:
 
 DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
+_FIRST_EVENT_S: Final = 2.0
+"""How long the headers of a stream may wait for its first event."""
 
 
 class Call:
-    """One billed model API call. `run` settles its reservation exactly once, even on failure.
+    """One billed model API call. `run` settles each reservation exactly once, even on failure.
 
     Args:
         request: the client's HTTP request.
@@ -61,6 +73,8 @@ class Call:
     _reserved: Reserved
     _body: OutgoingBody
     _estimate: CallEstimate
+    _demand: DemandEstimate
+    _wait: CallWait
 
     def __init__(
         self,
@@ -85,6 +99,8 @@ class Call:
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
         self._is_settled = False
+        self._answer: Answer | None = None
+        """What the provider's response says about its limits, until the scheduler is told."""
         self._awaits_cancellable_stream = False
         """Whether closing the connection stops a request whose response has not begun."""
         self._is_sent = True
@@ -110,14 +126,38 @@ class Call:
     async def run(self, purse: int, conversation: Conversation | None = None) -> web.StreamResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
 
+        A request that the provider declines for now gives up its funds while it waits.
+
         Raises:
-            Refusal: funds are insufficient, or the provider is unreachable or times out.
+            Refusal: funds are insufficient, the provider is unreachable or times out, or the call
+                cannot wait any longer.
         """
         if conversation is not None:
             self._conversation, self._record = conversation, conversation.annotate(self._record)
-        self._reserved = await self._reserver.reserve(self._budget_client, purse, self._record)
-        self._record = replace(self._record, delay_ns=self._reserver.delay_ns)
-        self._body = OutgoingBody(self._api, self._parsed, self._upstream, self._reserved)
+        parsed, upstream, record = self._parsed, self._upstream, self._record
+        region = upstream.check_client(self._request)
+        self._demand = DemandEstimate(parsed, upstream, record.conversation, region)
+        reply_s = upstream.facts(parsed.model).reply_s
+        wait = self._wait = CallWait(
+            self._request,
+            self._demand,
+            upstream.wait_max_s,
+            is_stream=parsed.is_stream,
+            reply_s=reply_s,
+        )
+        while True:
+            self._reserved = await self._reserver.reserve(
+                self._budget_client, purse, wait.annotate(record), wait
+            )
+            self._record, self._is_settled = wait.annotate(record), False
+            rationed_max = self._demand.rationed_max() if wait.clearance.lacks_tokens else None
+            self._body = OutgoingBody(self._api, parsed, upstream, self._reserved, rationed_max)
+            try:
+                return await self._attempt()
+            except Declined:
+                self._body.on_declined()
+
+    async def _attempt(self) -> web.StreamResponse:
         address = self._upstream.address
         try:
             if is_disconnected(self._request):
@@ -125,18 +165,21 @@ class Call:
                 return web.Response()
             return await self._forward()
         except NotSent as error:
+            self._on_error(Answer("unsent"), f"{address}: {error}", is_billed=False)
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
         except (ProviderError, TimeoutError) as error:
+            text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
+            if isinstance(error, TimeoutError):
+                text = f"timed out waiting for a response from {address}"
+            if not is_disconnected(self._request):
+                self._on_error(Answer("failed"), text, is_billed=True)
             if self._awaits_cancellable_stream and is_disconnected(self._request):
                 await self._settle_cancelled(StreamState(), may_count=True)
             elif self._is_sent and self._has_stopped(error):
                 await self._settle_broken(StreamState())
-            if isinstance(error, TimeoutError):
-                text = f"timed out waiting for a response from {address}"
-                raise Refusal("silent", text) from error
-            text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
-            raise Refusal("unreachable", text) from error
+            kind = "silent" if isinstance(error, TimeoutError) else "unreachable"
+            raise Refusal(kind, text) from error
         except asyncio.CancelledError:  # The job has ended.
             if self._awaits_cancellable_stream:
                 await self._settle_cancelled(StreamState(), may_count=False)
@@ -163,6 +206,7 @@ class Call:
             self._awaits_cancellable_stream = self._parsed.is_stream and can_cancel(
                 self._upstream, self._parsed
             )
+            self._demand.on_sent()
             async with self._timeout():
                 reply = await self._upstream.send(
                     self._request, self._path, data, is_extra=self._is_probe, is_paid=True
@@ -171,6 +215,9 @@ class Call:
             self._awaits_cancellable_stream = False
             with closing(reply):
                 self._record = replace(self._record, status=reply.status)
+                if reply.status < 300:
+                    self._answer = Answer("accepted", read_counts(reply.headers, time.time()))
+                    self._demand.on_accepted()
                 if reply.status == 200:
                     self._body.accept()
                     if reply.content_type in STREAM_TYPES:
@@ -181,6 +228,34 @@ class Call:
                 body = await self._read(reply)
                 if not await self._body.adjust(reply.status, reply.headers, body):
                     return await self._respond(reply, body)
+
+    def _on_error(self, answer: Answer, text: str, *, is_billed: bool) -> None:
+        """Records the provider's error.
+
+        Raises:
+            Declined: the call will be sent again.
+        """
+        text = self._upstream.redactor.text(text)
+        self._answer = answer
+        if not is_billed and self._wait.retries_after(answer, text):
+            record = self._record
+            self._record = replace(record, delay_ns=0, premium_credits=0, is_deferred=True)
+            self._settle_unbilled()
+            raise Declined
+        self._record = replace(self._record, error=text)
+
+    def _on_error_reply(self, reply: Response, text: str, *, is_billed: bool) -> None:
+        text = self._upstream.redactor.text(text)  # Before it is shortened.
+        answer = read_error(
+            reply.status, reply.headers, text, self._demand.counted_input(), time.time()
+        )
+        self._on_error(answer, error_summary(reply.status, text), is_billed=is_billed)
+
+    def _on_error_event(self, reply: Response, state: StreamState, *, is_relayed: bool) -> None:
+        """Handles an error in a response whose status is 200."""
+        has_usage = state.usage or self._api.read_usage(self._parsed, state.response)
+        is_billed = is_relayed or bool(has_usage) or not self._estimate.is_refusal(state)
+        self._on_error_reply(reply, state.error_text, is_billed=is_billed)
 
     def _has_stopped(self, error: Exception) -> bool:
         """Returns whether an error shows that the provider no longer works on the call."""
@@ -212,6 +287,11 @@ class Call:
         is_cut = not (reply.is_framed or state.usage or self._parsed.is_media) and (
             not body.rstrip().endswith((b"}", b"]"))
         )
+        if reply.status >= 400:
+            text = body[: 2 * ERROR_BYTES_MAX].decode(errors="replace")
+            self._on_error_reply(reply, text, is_billed=self._is_sent or bool(state.usage))
+        elif state.failed:
+            self._on_error_event(reply, state, is_relayed=False)
         state.failed |= reply.status >= 300 or is_cut
         if self._is_sent:
             await self._settle_ended(state)
@@ -225,7 +305,7 @@ class Call:
 
     async def _stream(self, reply: Response) -> web.StreamResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
-        client = self._client = self._open_client(reply)
+        client = self._open_client(reply)
         output, redactor = self._estimate.output, self._upstream.redactor
         reader = StreamReader(self._api, self._parsed, reply.content_type, output, redactor)
         canceller = None
@@ -272,9 +352,15 @@ class Call:
             write_last(send, forwarded)
             return rest
 
-        await client.open()
+        # A provider may report an overload in its first event, which must not have been relayed.
+        if not (self._wait.may_wait and await reply.wait_for_body(_FIRST_EVENT_S)):
+            await self._begin_stream(client)
         async for chunk in reply.chunks(relay_text):
             forwarded = await reader.feed(chunk)
+            if reader.state.failed and not self._record.error:
+                self._on_error_event(reply, reader.state, is_relayed=self._client is not None)
+            if self._client is None:
+                await self._begin_stream(client)
             if self._estimate.output.has_text:
                 reply.pace()
             if reader.state.complete:
@@ -287,11 +373,24 @@ class Call:
                 self._estimate.output.blocked_s += time.monotonic() - started_at
             if client.disconnected_s > DRAIN_TIMEOUT_S:
                 return
+        if self._client is None:
+            await self._begin_stream(client)
         await client.write(await reader.finish())
         await self._on_response_complete()
         if reply.is_framed and not (reader.state.finished or reader.state.failed):
             reader.state.error_kind = "incomplete"  # The request may have filtered its end out.
         await self._settle_ended(reader.state)
+
+    async def _begin_stream(self, client: ClientStream) -> None:
+        answer, self._client = self._answer, client
+        if answer is not None and (
+            self._wait.clearance.is_contended
+            or not self._wait.clearance.retried
+            or any(2 * count.remaining < count.limit for count in answer.counts)
+        ):
+            self._answer = None
+            self._budget_client.answered(self._reserved.number, answer)
+        await client.open()
 
     def _open_client(self, reply: Response) -> ClientStream:
         headers = client_headers(reply, self._upstream.redactor)
@@ -346,13 +445,17 @@ class Call:
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
+            price = partial(
+                price_usage, self._upstream, self._parsed, at=self._reserver.at, call=self._record
+            )
             with suppress(ValueError):
-                record = price_usage(
-                    self._upstream, self._parsed, usage, self._reserver.at, self._record
-                )
+                record = price(usage)
                 facts = self._upstream.facts(self._parsed.model)
                 longest = record.output_tokens // self._parsed.choices
                 facts.longest_output = max(facts.longest_output, longest)
+                tokens, microusd = self._demand.on_usage(usage, record, price)
+                if tokens:
+                    record = replace(record, recomputed_tokens=tokens, recomputed_microusd=microusd)
                 truncated = usage.hit_limit and self._body.is_lowered
                 # A probe of a model without a price must not appear to be free.
                 if record.cost_source or not self._is_probe:
@@ -374,5 +477,8 @@ class Call:
         record = replace(record, tools=self._reply.tools)
         if self._conversation is not None:
             self._conversation.settle(record, self._reply)
+        answer, self._answer = self._answer, None
         duration_ns = time.monotonic_ns() - self._started_ns
-        self._budget_client.settle(self._reserved.number, replace(record, duration_ns=duration_ns))
+        self._budget_client.settle(
+            self._reserved.number, replace(record, duration_ns=duration_ns), answer
+        )

@@ -34,13 +34,21 @@ _HIGHEST: Final = re.compile(
 class OutgoingBody:
     """The request body to forward. Providers do not bill rejected requests, so retries are free.
 
+    Args:
+        rationed_max: the highest output maximum to add, if calls are waiting for tokens.
+
     Attributes:
         limit: the most output that the request allows; None if no budget depends on it.
         is_lowered: whether `limit` is below what the client and the model allow.
     """
 
     def __init__(
-        self, api: ApiAdapter, request: ModelRequest, upstream: Upstream, reserved: Reserved
+        self,
+        api: ApiAdapter,
+        request: ModelRequest,
+        upstream: Upstream,
+        reserved: Reserved,
+        rationed_max: int | None = None,
     ) -> None:
         self._api = api
         self._request = request
@@ -63,6 +71,10 @@ class OutgoingBody:
         """Whether the provider ends the response within `limit` by itself."""
         if self.limit is not None and is_open_ended and not self._is_covered:
             self.limit = min(self.limit, max(self._shortest, self._facts.added_max or self.limit))
+            self.limit = min(self.limit, max(self._shortest, rationed_max or self.limit))
+        is_added = is_open_ended and not self._is_covered
+        self._facts.sent_max = (self.limit or 0) if is_added else 0
+        self._may_wait = upstream.wait_max_s > 0
         is_guess = is_open_ended and terms.output_max is None
         self.is_lowered = self.limit is not None and (
             is_guess or self.limit < reserved.bound.longest
@@ -87,6 +99,11 @@ class OutgoingBody:
             self._facts.chat_keys = self._keys[0]
         self._facts.output_max = self._output_max or self._facts.output_max
         self._facts.added_max = self._added_max or self._facts.added_max
+
+    def on_declined(self) -> None:
+        """Remembers the maximum that fits the rate limit, for the call's next attempt."""
+        self._facts.added_max = self._added_max or self._facts.added_max
+        self._facts.sent_max = min(self._facts.sent_max, self.limit or 0)
 
     async def adjust(self, status: int, headers: Mapping[str, str], error: bytes) -> bool:
         """Adjusts the parameter that the provider rejected, and returns whether to retry."""
@@ -131,7 +148,7 @@ class OutgoingBody:
         if error.is_too_large or needed > (error.allowed or needed):
             room, shortest = error.allowed or self.limit, self._shortest
             self._added_max = room // 2
-        elif error.remaining is not None and error.remaining < needed:
+        elif error.remaining is not None and error.remaining < needed and not self._may_wait:
             # A reply that is cut short is worse than the wait that the provider asks for.
             room = error.remaining
             shortest = self._facts.usual_output(self._request.thinking_tokens)

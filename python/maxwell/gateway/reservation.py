@@ -8,7 +8,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
+from maxwell.gateway.call_demand import SHARE_TOKENS_MIN
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_list
@@ -24,14 +26,13 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_ipc import ReserveMode
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.call_wait import CallWait
     from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
     from maxwell.gateway.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 
-SHARE_TOKENS_MIN: Final = 16_384
-"""A call waits for funds rather than share them and get a lower output limit than this."""
 _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
 """Higher-priced values that a provider account may default to if a request omits the setting."""
 _INPUT_SHARE_DIVISOR: Final = 5
@@ -73,7 +74,6 @@ class Reserver:
     Attributes:
         at: the time used to look up prices, for both the reservation and the bill.
         digest: the key under which to remember the call's input size; may be empty.
-        delay_ns: how long the call has waited for funds.
     """
 
     def __init__(
@@ -99,17 +99,16 @@ class Reserver:
         self.digest = ""
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
-        self.delay_ns = 0
 
     async def reserve(
-        self, budget_client: BudgetClient, purse: int, record: CallRecord
+        self, budget_client: BudgetClient, purse: int, record: CallRecord, wait: CallWait
     ) -> Reserved:
-        """Reserves funds for the call, waiting for in-flight calls to settle if necessary.
+        """Reserves funds for the call, waiting for a rate limit and for funds if necessary.
 
         Raises:
-            Refusal: the budget cannot cover even the minimum output length.
+            Refusal: the budget cannot cover even the minimum output length, or the wait is over.
         """
-        if self._parsed.input_tokens > _COUNT_FROM_TOKENS:
+        if self._parsed.input_tokens > _COUNT_FROM_TOKENS and not self.digest:
             digests = partial(prefix_digests, history_key=self._api.history_key, count=1)
             self.digest = next((key for key, _ in await with_history(self._parsed, digests)), "")
         reason = ""
@@ -119,15 +118,19 @@ class Reserver:
             useful = self._useful(bound, shortest)
             enough = self._useful(bound, max(shortest, SHARE_TOKENS_MIN)) if takes_share else None
             granted = await budget_client.reserve(
-                purse, most, bound.amount(shortest), record, mode, enough, useful
+                purse, most, bound.amount(shortest), record, mode, enough, useful, wait
             )
-            self.delay_ns += granted.delay_ns
+            if wait.clearance.limit_text:
+                refusal = wait.refusal()
+                record = replace(record, refused=True, is_deferred=True, error=refusal.message)
+                await budget_client.refused(wait.annotate(record))
+                raise refusal
             if granted.amount is None:
                 reason = granted.reason
                 continue
             if tier:
                 self._parsed.body["service_tier"] = tier
-                self._parsed.added.append("service_tier")
+                self._parsed.added = list(dict.fromkeys([*self._parsed.added, "service_tier"]))
             base, (energy_left, cost_left) = bound.amount(0), granted.left
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
                 cost_left is not None and most.cost_microusd > base.cost_microusd
@@ -177,7 +180,8 @@ class Reserver:
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
             ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
             yield offer._replace(shortest=offer.bound.affordable(ample))
-            await self._tighten_input()
+            if not self._is_counted:
+                await self._tighten_input()
         if self._parsed.open_setting and self._account_default() is None:
             # A call that finishes in the meantime may reveal the default.
             yield self._offer("tentative")

@@ -18,6 +18,7 @@ from maxwell.config.table_reader import Source, Table
 from maxwell.config.toml_file import read_toml
 from maxwell.errors import ConfigError
 from maxwell.gateway.billing_ipc import TariffEntry
+from maxwell.gateway.rate_limit_ipc import DIMENSIONS, StatedLimits
 from maxwell.units import parse_cost_microusd
 
 VARIABLE: Final = "MAXWELL_TARIFF"
@@ -36,11 +37,13 @@ _PRICE_KEYS: Final = (
     "web_search",
 )
 _ENERGY_KEYS: Final = ("input_energy", "cached_input_energy", "output_energy", "call_energy")
+_LIMIT_KEYS: Final = (*(f"{name}_per_minute" for name in DIMENSIONS), "concurrent_calls")
 _KEYS: Final = (
     *_PRICE_KEYS,
     "model",
     "output_tokens_max",
     *_ENERGY_KEYS,
+    *_LIMIT_KEYS,
     "source",
 )
 MONEY_EXAMPLE: Final = 'input = "… USD", output = "… USD"'
@@ -200,7 +203,13 @@ def _read_model(
             None, "it says nothing", code="MX1003", hint=f"add {MONEY_EXAMPLE} or {ENERGY_EXAMPLE}"
         )
     source_label = table.text("source", default="")
+    requests, tokens, input_tokens, output_tokens, calls = limits = [
+        table.integer(key, default=1, minimum=1, maximum=10**12) if table.has(key) else 0
+        for key in _LIMIT_KEYS
+    ]
+    per_minute = requests, tokens, input_tokens, output_tokens
     return TariffEntry(
+        limits=StatedLimits(per_minute, calls) if any(limits) else None,
         input_microusd=prices["input"],
         cached_microusd=prices["cached_input"],
         cache_write_microusd=prices["cache_write"],

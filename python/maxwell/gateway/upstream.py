@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 from weakref import WeakValueDictionary
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Provider
     from maxwell.gateway.http_client.pool import UpstreamPool
     from maxwell.gateway.http_client.response import Response
+    from maxwell.gateway.json_values import Json
     from maxwell.gateway.model_rate_lookup import ModelRates, Tariff
 
 _MODELS_MAX: Final = 1_000
@@ -56,6 +58,10 @@ class ModelFacts(msgspec.Struct):
         chat_keys: the output limit parameter names that the provider accepted.
         defaults: the account's default pricing settings; empty if responses do not report one.
         longest_output: the most output tokens of any response.
+        sent_max: the output maximum that the gateway added to the latest request; 0 for none.
+        bytes_per_kilotoken: the density of the latest long prompt.
+        is_caching: whether a response has reported cached input.
+        reply_s: about the longest that the headers of a recent response took.
     """
 
     deployed: str = ""
@@ -65,10 +71,23 @@ class ModelFacts(msgspec.Struct):
     chat_keys: tuple[str, ...] = ()
     defaults: dict[str, str] = {}
     longest_output: int = 0
+    sent_max: int = 0
+    bytes_per_kilotoken: int = 4_000
+    is_caching: bool = False
+    reply_s: float = 0
 
     def usual_output(self, thinking_tokens: int) -> int:
         """Returns an output token limit that is unlikely to cut the next response short."""
         return max(self.longest_output * 3 // 2, thinking_tokens + _USUAL_OUTPUT_TOKENS_MIN)
+
+
+class Prompt(NamedTuple):
+    """The input of a conversation's latest call."""
+
+    model: str
+    size_bytes: int
+    tokens: int
+    sent_s: float
 
 
 class Learned(msgspec.Struct):
@@ -76,6 +95,7 @@ class Learned(msgspec.Struct):
 
     facts: dict[str, ModelFacts] = {}
     missing_paths: set[str] = set()
+    prompts: dict[int, Prompt] = {}
     history: TokenHistory = msgspec.field(default_factory=TokenHistory)
 
 
@@ -86,6 +106,10 @@ class Upstream:
         name: a key of `PROVIDERS`.
         address: the base URL.
         history: sizes of earlier requests and of stored input.
+        prompts: by the number of the conversation.
+        slots: how many calls llama.cpp runs at once; 0 for other servers; None until known.
+        is_llama_cpp: whether a response has said so.
+        wait_max_s: how long a call may wait for a rate limit.
         has_deployments: whether requests name deployments instead of models.
         stops_billing: whether closing a stream stops its generation and its billing.
         reports_cost: whether the cost in a response's usage is the charge in USD.
@@ -113,7 +137,13 @@ class Upstream:
         self.name = name
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
-        self.stops_billing = False
+        self.stops_billing = self.is_llama_cpp = False
+        self.slots: int | None = None
+        self.wait_max_s = 0.0
+        self.prompts = learned.prompts
+        credentials = sorted(provider.headers.values()), provider.signing_keys[:1]
+        identity = provider.address.rstrip("/").removesuffix("/v1"), credentials
+        self._identity = sha256(repr(identity).encode()).hexdigest()[:32]
         self.read_timeout_s = read_timeout_s
         self.redactor = KeyRedactor(provider)
         self.history = learned.history
@@ -127,6 +157,10 @@ class Upstream:
                 del self._facts[next(iter(self._facts))]
             facts = self._facts[model] = ModelFacts()
         return facts
+
+    def limit_key(self, model: str) -> str:
+        """Returns the name that all jobs use for a model's limits, without revealing the key."""
+        return self._identity if self.slots else self._identity + model  # llama.cpp ignores it.
 
     def lock(self, name: str) -> asyncio.Lock:
         """Returns the lock for one stored conversation, or for probing one Azure deployment."""
@@ -158,10 +192,15 @@ class Upstream:
         # An unknown server may silently ignore either key.
         return [_NEW_KEY + _OLD_KEY, _OLD_KEY, _NEW_KEY]
 
-    def check_client(self, request: web.BaseRequest) -> None:
-        """Raises a `Refusal` if the gateway cannot send a request under the client's identity."""
-        if self.name == BEDROCK:
-            aws_signing.destination(self._provider, request.headers)
+    def check_client(self, request: web.BaseRequest) -> str:
+        """Returns the region that the client has chosen, if the provider has regions.
+
+        Raises:
+            Refusal: the gateway cannot send a request under the client's identity.
+        """
+        if self.name != BEDROCK:
+            return ""
+        return aws_signing.destination(self._provider, request.headers)[1]
 
     async def send(
         self,
@@ -172,6 +211,7 @@ class Upstream:
         is_extra: bool = False,
         is_paid: bool = False,
         is_unversioned: bool = False,
+        method: str = "",
     ) -> Response:
         """Sends `data` with the client's method, headers and query, and the real credentials.
 
@@ -179,6 +219,7 @@ class Upstream:
             is_extra: whether the gateway makes the request in addition to the client's.
             is_paid: whether the caller enforces `read_timeout_s`, so that a longer one applies.
             is_unversioned: whether the path is outside the base URL's `/v1`.
+            method: replaces the client's.
         """
         headers = upstream_headers(
             request.headers,
@@ -205,9 +246,25 @@ class Upstream:
         except ValueError as error:
             raise NotSent("the address or its proxy is not a valid URL") from error
         timeout_s = self.read_timeout_s * (_WAITING_FACTOR if is_paid else 1)
-        return await self._pool.send(
-            request.method, target, headers, data, proxy=proxy, timeout_s=timeout_s
+        response = await self._pool.send(
+            method or request.method, target, headers, data, proxy=proxy, timeout_s=timeout_s
         )
+        if not self.is_llama_cpp and response.headers.get("Server") == "llama.cpp":
+            self.is_llama_cpp, self.slots = True, self.slots or None
+        return response
+
+    async def get(self, request: web.BaseRequest, path: str, timeout_s: float) -> tuple[int, Json]:
+        """Returns the status and the object at a path outside `/v1`; 0 if the request fails."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                sending = self.send(
+                    request, path, b"", is_extra=True, is_unversioned=True, method="GET"
+                )
+                with closing(await sending) as response:
+                    data = await read_response(response)
+        except (ProviderError, TimeoutError, Refusal):
+            return 0, {}
+        return response.status, {} if is_large(data) else as_object(decode(data))
 
     async def count_tokens(self, request: web.BaseRequest, path: str, body: bytes) -> int | None:
         """Calls a token-count endpoint; returns None if it is missing or fails."""

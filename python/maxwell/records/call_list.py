@@ -38,7 +38,7 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """The source of the price; empty if the model has none."""
     energy_uj: int = 0
     delay_ns: int = 0
-    """How long the call waited for funds."""
+    """How long the call waited for funds or a rate limit."""
     duration_ns: int = 0
     """The time from the request to the end of the response, including the delay."""
     conversation: int = 0

@@ -123,8 +123,10 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The `LimitKind` for which it waited last; empty if it waited only for funds."""
     retries: int = 0
     """How often the gateway sent the request again after the provider had declined it."""
-    is_resent: bool = False
-    """Whether this is such a declined attempt, which costs nothing and is not a call of its own."""
+    is_deferred: bool = False
+    """Whether this is no call of its own, but an attempt that the provider declined for now. If it
+    is `refused`, the call could not wait any longer, and its client was told to try again.
+    """
     price_ppm: int = 0
     """The price at which the call won its turn; 0 if it paid no premium."""
     premium_credits: int = 0
@@ -133,7 +135,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     recomputed_microusd: int = 0
     """What that added to the cost."""
     error: str = ""
-    """The provider's error as `STATUS: MESSAGE`, or why it could not be reached."""
+    """The provider's status and error, or why the call did not reach it."""
     duration_ns: int = 0
     """The time from `started_unix_ns` to the end of the response."""
     tools: tuple[str, ...] = ()
@@ -194,7 +196,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         premium_credits: what the calls paid for their turns in the auction.
         recomputed_tokens: input whose prompt cache was lost while a call waited.
         recomputed_microusd: the part of `cost_microusd` that this added.
-        error: the provider's latest error that a client received.
+        error: the latest error of a provider or a rate limit that a client received.
         estimated: number of cancelled calls, whose output tokens are an estimate.
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
@@ -273,18 +275,16 @@ class Bill:
 
     def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
         """Adds a call. `cost` is its full cost, and `overrun` is the part that exceeded a limit."""
-        if call.is_resent:
-            self._merge(ModelBill(provider=call.provider, model=call.model, retries=1))
-            return
+        is_call = not (call.refused or call.is_deferred)
         unconfirmed = NOTHING if call.counted else cost
         is_cancelled = call.estimated and not call.failed
         self._merge(
             ModelBill(
                 provider=call.provider,
                 model=call.model,
-                calls=int(not call.refused),
-                failed=int(call.failed),
-                refused=int(call.refused),
+                calls=int(is_call),
+                failed=int(call.failed and is_call),
+                refused=int(call.refused and not call.is_deferred),
                 reserve_charged=int(not call.counted),
                 input_tokens=call.input_tokens,
                 cached_tokens=call.cached_tokens,
@@ -305,6 +305,7 @@ class Bill:
                 estimated=int(is_cancelled),
                 estimated_microusd=cost.cost_microusd if is_cancelled else 0,
                 delayed_by=call.delayed_by,
+                retries=int(call.is_deferred and not call.refused),
                 premium_credits=call.premium_credits,
                 recomputed_tokens=call.recomputed_tokens,
                 recomputed_microusd=call.recomputed_microusd,

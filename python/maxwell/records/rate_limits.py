@@ -12,11 +12,25 @@ LimitKind: TypeAlias = Literal[
 """What a call can wait for. `overload` is a provider that is overloaded or down."""
 
 
+def limit_text(kind: str, provider: str, model: str) -> str:
+    """Names a limit.
+
+    >>> limit_text("input_tokens", "anthropic", "claude-sonnet-4-6")
+    "anthropic's limit on input tokens for claude-sonnet-4-6"
+    """
+    if kind == "power":
+        return "the cap on model power"
+    if kind == "overload":
+        return f"{provider} to recover from an overload or outage of {model}"
+    if kind == "slots":
+        return f"a free slot for {model}"
+    return f"{provider}'s limit on {kind.replace('_', ' ') or 'requests'} for {model}"
+
+
 class RateLimit(msgspec.Struct, frozen=True, kw_only=True):
-    """The limits of one provider URL, key and model, or the cap on the power of all calls."""
+    """The calls to one provider URL, key and model, and the limit that holds them."""
 
     provider: str = ""
-    """Empty for the power cap, like `model`."""
     model: str = ""
     binding: str = ""
     """The `LimitKind` for which calls wait, or last waited; empty if none has."""

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.handle import Gateway
     from maxwell.records.exit_causes import Cause
     from maxwell.records.model_bill import ModelBill
+    from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
 
 
@@ -60,6 +61,8 @@ class CallAccount(Protocol):
     def energy(self) -> CallCredits: ...
     @property
     def reserved_microusd(self) -> int: ...
+    @property
+    def wait(self) -> CallWait | None: ...
     @property
     def refusal(self) -> CallRefusal | None: ...
     @property

@@ -107,7 +107,8 @@ class StreamState(msgspec.Struct):
         if error and not self.failed:
             kinds = (as_object(error).get(key) for key in ("type", "code", "status"))
             kind = " ".join(str(kind) for kind in kinds if kind not in (None, "error"))
-            self.error_kind, self.error_text = (str(x)[:_ERROR_LENGTH_MAX] for x in (kind, error))
+            text = msgspec.json.encode({"error": error}).decode()
+            self.error_kind, self.error_text = kind[:_ERROR_LENGTH_MAX], text[:_ERROR_LENGTH_MAX]
             self.failed = True
         return bool(error)
 

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 FINAL_READING_POLL_S: Final = 0.05
 
+_HELD_CALL_POLL_S: Final = 0.05
+
 
 class DirectCommand(NamedTuple):
     """The supervisor, environment and launch options of a standalone command."""
@@ -84,6 +86,8 @@ class DirectDriver(CommandDriver):
     def timeout_s(self) -> float | None:
         """The time until the next deadline, if there is one."""
         now_ns = self._engine.clock.elapsed_ns
+        if self._calls is not None and self._calls.scheduler.rates.has_calls:
+            return _HELD_CALL_POLL_S
         if self._scheduler.entry.gpu is not None:
             return max(0, self._scheduler.epoch_end_ns - now_ns) / 1e9
         deadlines = (self.monitor.kill_at_ns, self._duration_ns)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from contextlib import closing
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import ALL_CORES
@@ -19,6 +20,8 @@ from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
 from maxwell.gateway.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.environment import gateway_key, job_prefix
+from maxwell.gateway.scheduling.bidder_tree import AuctionTerms
+from maxwell.gateway.scheduling.scheduler import RateScheduler
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -31,6 +34,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.model_call_refusals import Mode
     from maxwell.gateway.billing_ipc import ServedTransformer
     from maxwell.gateway.gateway_process import GatewayProcess
+    from maxwell.records.rate_limits import RateLimit
 
 CALLERS_MAX: Final = 1_000
 """Number of exited commands whose original environment is remembered."""
@@ -72,7 +76,11 @@ class GatewayManager(Subsystem):
         self.has_budget = has_budget
         self.mode: Mode = mode
         self.gateway_process = process
-        self.scheduler = CallScheduler()
+        self.economy = engine.economy
+        node = engine.config
+        seed = sha256(f"maxwell model calls {node.seed}".encode()).digest()[:16]
+        terms = AuctionTerms(node.temperature_log2, node.reserve_ppm, seed)
+        self.scheduler = CallScheduler(RateScheduler(terms, node.model_power_mw), process.clock)
         self.tracing = CallTracing(engine.clock.source, engine.warn)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""
@@ -129,6 +137,16 @@ class GatewayManager(Subsystem):
         provider directly, because the gateway would bill each call a second time.
         """
         return self._callers.get(job_prefix(gateway_key(environ)))
+
+    def may_start(self, batch: str, active: int) -> bool:
+        """Returns whether the providers have room for one more of a batch's jobs on this node."""
+        return self.scheduler.rates.may_start(
+            batch, active, self.gateway_process.clock.monotonic_ns()
+        )
+
+    def rate_limits(self) -> list[RateLimit]:
+        """Describes the limits that hold calls, or did so recently."""
+        return self.scheduler.rates.statuses(self.gateway_process.clock.monotonic_ns())
 
     def poll(self) -> None:
         """Handles the gateway's messages, then retries the calls that were waiting."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, out_of_funds
+from maxwell.engine.drivers.process.model_call_bids import CallBids
 from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
 from maxwell.engine.drivers.process.model_call_hold import CallHold
 from maxwell.engine.drivers.process.model_call_monitor import CallMonitor, success_warning
@@ -24,10 +26,12 @@ from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total
 from maxwell.records.overruns import overrun_text
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
@@ -40,6 +44,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
+    from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
@@ -50,6 +55,7 @@ class CallContext(PurseAccess, Protocol):
     """The services that `ModelCalls` needs from the engine."""
 
     ledger: Ledger
+    economy: Economy
     journal: Journal
     mode: Mode
     gateway_process: GatewayProcess
@@ -120,6 +126,7 @@ class ModelCalls(PurseOwner):
             owner=self,
             key="" if entry.vm is None else entry.vm.gateway_key,
             guest_port=0 if entry.vm is None else entry.vm.gateway_port,
+            wait_max_s=config.model_wait_max_ns / NS_PER_S,
         )
         self.refusal: RefusedCall | None = None
         self.hold: Final = CallHold(entry, self._announce_hold)
@@ -143,9 +150,18 @@ class ModelCalls(PurseOwner):
 
         return GatewayAddress(self.gateway.port, self.gateway.socket_path)
 
+    @property
+    def wait(self) -> CallWait | None:
+        """The calls that are waiting for a rate limit, if any are."""
+        turns = self.gateway.calls.turns
+        return None if turns is None else turns.wait(self.gateway.process.clock.monotonic_ns())
+
     def join_limits(self) -> None:
-        """Starts sharing the limits of the command's account and grants, until `close`."""
-        scheduler = self._context.scheduler
+        """Starts sharing the limits of the command's providers and payers, until `close`."""
+        context, scheduler = self._context, self._context.scheduler
+        reserve_ppm, wake = scheduler.rates.terms.reserve_ppm, partial(context.wake, self._entry)
+        bids = CallBids(self._entry, context.economy, self.energy, reserve_ppm, wake)
+        self.gateway.schedule(scheduler.rates, bids)
         self.shared_limits = self.energy.join_limits(scheduler) + self.dollars.join_limits(
             scheduler
         )
@@ -306,7 +322,8 @@ class ModelCalls(PurseOwner):
         elif step.purse == 0 and step.step == "refused" and step.number:
             self._record_refusal(step)
         self._write_event(step)
-        self._context.tracing.record(entry, step)
+        if step.step == "refused" or not step.call.is_deferred:
+            self._context.tracing.record(entry, step)
         if step.step == "refused":
             self._monitor.check_refusal(step.call)
         elif step.step == "settled":

@@ -229,6 +229,8 @@ class CallEnergy(_CallFunds):
         """Energy reserved from the account, or against `energy_max` if calls are not charged."""
         self._purse_held = 0
         self._purse_paid = 0
+        self._premium_due = 0
+        """The part of `pending` that pays for turns in the auction."""
         self._unrecorded = 0
         """Spending to record in the ledger once the worker confirms the pending debit."""
 
@@ -268,7 +270,8 @@ class CallEnergy(_CallFunds):
         reserve = entry.pause_reserve_credits
         if keeps_reserve:
             is_refilled = config.top_up or config.default_budget_uj
-            funded = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
+            received = received_credits(self._ledger, entry) - entry.repaid_rent_credits
+            funded = entry.funds_credits if is_refilled else received
             reserve = max(reserve, shutdown_reserve(entry, funded))
         return max(0, credits - reserve)
 
@@ -321,11 +324,21 @@ class CallEnergy(_CallFunds):
             self.pending += units - outside
             self._purse.withdraw(self._entry, units - outside)
 
+    def pay_premium(self, credits: int) -> None:
+        """Charges the process's balance for a turn. Like a premium on CPU time, it is a fee."""
+        self._premium_due += credits
+        self.pending += credits
+        self._purse.withdraw(self._entry, credits)
+
     def withdrawn(self, requested: int, credits: int) -> None:
         """Records that the scheduler debited `credits` in response to a request for `requested`."""
         self._ledger.hold_request(self._entry.pid, credits)
         self.pending -= requested
-        self._purse_held += credits
+        if premium := min(credits, self._premium_due):
+            self._ledger.settle_inference(self._entry.pid, premium, burned=0, premium=premium)
+            self._entry.inference_premium += premium
+        self._premium_due = min(self.pending, self._premium_due - premium)
+        self._purse_held += credits - premium
         self._reconcile()
 
     def release(self, units: int) -> None:

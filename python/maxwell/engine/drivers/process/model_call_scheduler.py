@@ -11,6 +11,8 @@ from maxwell.gateway.shared_limits import SharedLimit
 
 if TYPE_CHECKING:
     from maxwell.gateway.handle import Gateway
+    from maxwell.gateway.scheduling.scheduler import RateScheduler
+    from maxwell.util.clock import Clock
 
 RETRY_NS: Final = 80_000_000
 """Just under an epoch. Causes such as a raised limit send no notice, and are found by retrying."""
@@ -19,11 +21,17 @@ RETRY_NS: Final = 80_000_000
 class CallScheduler:
     """Serves an engine's jobs after the gateway's messages have been handled.
 
+    Args:
+        rates: holds calls at providers' limits.
+        clock: the clock of the gateway.
+
     Attributes:
         may_commit: false while reservations are being collected for the next commit.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, rates: RateScheduler, clock: Clock) -> None:
+        self.rates: Final = rates
+        self._clock = clock
         self.may_commit = False
         self._limits: dict[tuple[str, int], SharedLimit] = {}
         self._changed: dict[SharedLimit, None] = {}
@@ -75,6 +83,7 @@ class CallScheduler:
                 limit.notify()
             for job in list(self._unqueued.values()):
                 job.serve()
+        self.rates.run(self._clock.monotonic_ns())
         while self._changed or self._uncommitted:
             self._serve_queues()
             self.may_commit = True

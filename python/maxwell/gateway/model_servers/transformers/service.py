@@ -78,6 +78,7 @@ class TransformerService:
         self._upstream = _RegisteredModels(
             REGISTERED_PROVIDER, provider, upstream_pool, tariff, setup.read_timeout_s
         )
+        self._upstream.wait_max_s = setup.wait_max_s
         self._pool = WorkerPool()
 
     async def describe(self, request: web.BaseRequest, route: Route) -> web.Response | None:

@@ -1,0 +1,93 @@
+"""A command's bids for turns at the limits on model calls."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.schema import FUNDS_UJ_DEFAULT
+from maxwell.gateway.scheduling.job_calls import TURN_UJ
+from maxwell.units import PPM
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable
+
+    from maxwell.engine.core.economy import Economy
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.process.model_call_funds import CallEnergy
+
+_BID_CAP_FACTOR: Final = 256
+_BALANCE_DIVISOR: Final = 32
+"""A premium takes at most this part of the job's balance."""
+_SAVING_DIVISOR: Final = 4
+"""An automatic bid is the reserve price once a job that is not refilled has this part left."""
+
+
+class CallBids:
+    """Implements `CallBidder`.
+
+    An automatic bid is that of the job's full balance. A bid that fell with the balance would give
+    more turns to an account that spreads its calls, and so its CPU time, over more jobs.
+
+    Args:
+        on_change: called when the job begins or ceases to wait.
+    """
+
+    def __init__(
+        self,
+        entry: ProcessEntry,
+        economy: Economy,
+        energy: CallEnergy,
+        reserve_ppm: int,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._entry, self._ledger, self._energy = entry, economy.ledger, energy
+        self._reserve_ppm = reserve_ppm
+        self._on_change = on_change
+        self.payers: Final = _payers(entry, economy)
+        self.batch: Final = entry.config.batch
+        self.yields_in_loops: Final = entry.config.on_loop != "ignore"
+
+    @property
+    def bid_ppm(self) -> int:
+        entry, reserve_ppm, balance = self._entry, self._reserve_ppm, self._balance
+        if (bid_ppm := entry.current_bid_ppm) is None:
+            funds = min(entry.funds_credits, FUNDS_UJ_DEFAULT)
+            if not entry.is_refilled and balance * _SAVING_DIVISOR < funds:
+                return reserve_ppm
+            credits = entry.opening_bid_credits
+            bid_ppm = entry.current_urgency_millis * credits * 1_000 // entry.horizon_uj
+        affordable_ppm = reserve_ppm + balance * PPM // (_BALANCE_DIVISOR * TURN_UJ)
+        return max(reserve_ppm, min(bid_ppm, affordable_ppm, _BID_CAP_FACTOR * reserve_ppm))
+
+    @property
+    def quality_ppm(self) -> int:
+        return self._entry.quality_ppm
+
+    def pay_premium(self, credits: int) -> int:
+        credits = min(credits, self._balance // _BALANCE_DIVISOR)
+        if credits:
+            self._energy.pay_premium(credits)
+        return credits
+
+    def on_wait(self, limit_text: str) -> None:
+        self._entry.call_wait = limit_text and f"waiting for {limit_text}"
+        self._on_change()
+
+    @property
+    def _balance(self) -> int:
+        entry = self._entry
+        credits = self._ledger.lease_balance(entry.pid) - self._energy.pending
+        return max(0, credits - entry.parked_credits - entry.pause_reserve_credits)
+
+
+def _payers(entry: ProcessEntry, economy: Economy) -> tuple[Hashable, ...]:
+    """Returns the account and the root grant of a job, without the account that jobs share."""
+    config, common = entry.config, economy.common_account
+    if config.home_account:
+        is_common = config.home_account.partition("@")[0] == common
+        return () if is_common else ((config.home_node, config.home_account),)
+    account = economy.payer_of(config.account)
+    grant = economy.ledger.grants.root_account(config.account)
+    if account == common:
+        return () if grant == account else (grant,)
+    return account, grant

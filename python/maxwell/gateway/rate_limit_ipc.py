@@ -1,0 +1,127 @@
+"""What a worker tells the engine's scheduler about a call and about its provider's limits."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+import msgspec
+
+if TYPE_CHECKING:
+    from maxwell.records.rate_limits import LimitKind
+
+DIMENSIONS: Final[tuple[LimitKind, ...]] = ("requests", "tokens", "input_tokens", "output_tokens")
+REQUESTS: Final = 0
+TOKENS: Final = 1
+INPUT_TOKENS: Final = 2
+OUTPUT_TOKENS: Final = 3
+Units: TypeAlias = tuple[int, int, int, int]
+"""An amount in each of the `DIMENSIONS`."""
+
+Counting: TypeAlias = Literal["larger", "sum", "input", "usage"]
+"""What a provider's limit on `tokens` counts: the larger or the sum of the input and the output
+maximum, only the input, or the input and the actual output.
+"""
+
+
+class StatedLimits(msgspec.Struct, frozen=True, array_like=True):
+    """The limits in a model's tariff entry. 0 means none."""
+
+    per_minute: Units = (0, 0, 0, 0)
+    concurrent_calls: int = 0
+
+
+NO_LIMITS: Final = StatedLimits()
+
+
+class Demand(msgspec.Struct, array_like=True, gc=False):
+    """What a call is expected to use.
+
+    Attributes:
+        limit: the same for all calls with the same URL, key and model.
+        output_max: the request's output maximum; 0 if it has none.
+        counts_cached: whether input that is read from the prompt cache counts against limits.
+        cached_tokens: the input that the provider has cached, for another `cache_life_ms`.
+        input_uj: the energy of the call without its output.
+        output_uj: the energy of an output token.
+        server_slots: the number of prompts that a local server processes and caches at once.
+        may_wait: false if the job wants refusals passed through.
+        retries: how often the provider has declined the request.
+        retry_after_ms: the wait that it then asked for; -1 if the call has backed off already.
+    """
+
+    limit: str
+    input_tokens: int
+    output_max: int = 0
+    counting: Counting = "larger"
+    counts_cached: bool = True
+    cached_tokens: int = 0
+    cache_life_ms: int = 0
+    input_uj: int = 0
+    output_uj: int = 0
+    stated: StatedLimits | None = None
+    server_slots: int = 0
+    may_wait: bool = True
+    retries: int = 0
+    retry_after_ms: int = 0
+
+    def units(self, input_tokens: int, cached_tokens: int, output_tokens: int) -> Units:
+        """Returns what the provider counts for this call, given its usage."""
+        if not self.counts_cached:
+            input_tokens = max(0, input_tokens - cached_tokens)
+        match self.counting:
+            case "larger":
+                tokens = max(input_tokens, self.output_max)
+            case "sum":
+                tokens = input_tokens + (self.output_max or output_tokens)
+            case "input":
+                tokens = input_tokens
+            case "usage":
+                tokens = input_tokens + output_tokens
+        return 1, tokens, input_tokens, output_tokens
+
+
+class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One limit in a response's headers. `reset_ms` is the time until it is full; 0 if unknown."""
+
+    name: str
+    dimension: int
+    limit: int
+    remaining: int
+    reset_ms: int
+
+
+Verdict: TypeAlias = Literal["accepted", "limited", "overloaded", "unsent", "failed", "rejected"]
+"""How a provider answered. Waiting helps a `limited` or `overloaded` call, and not a `rejected`
+one. It helps an `unsent` one, or one that `failed` with a server error, only in an outage.
+"""
+
+
+class Answer(msgspec.Struct, frozen=True, array_like=True):
+    """What a response says about the limits. `dimension` is the one that an error names."""
+
+    verdict: Verdict
+    counts: tuple[Count, ...] = ()
+    retry_after_ms: int = 0
+    dimension: int | None = None
+
+
+class Clearance(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The scheduler's part of the reply to a reservation request.
+
+    Attributes:
+        delayed_by: the `LimitKind` for which the call waited last.
+        is_contended: whether calls wait or soon will, so that answers are needed at once.
+        lacks_tokens: whether they wait for a limit on tokens.
+        retried: the verdicts, besides `limited` and `overloaded`, after which to try again.
+        retry_after_ms: if the call cannot wait any longer, when its client should try again.
+        limit_text: in that case, describes the limit.
+    """
+
+    delayed_by: str = ""
+    price_ppm: int = 0
+    premium_credits: int = 0
+    is_contended: bool = False
+    lacks_tokens: bool = False
+    retried: tuple[Verdict, ...] = ()
+    retry_after_ms: int = 0
+    limit_text: str = ""

@@ -1,0 +1,288 @@
+"""Learns the limits of one provider URL, key and model, and predicts whether a call fits."""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import add, sub
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.gateway.rate_limit_ipc import (
+    DIMENSIONS,
+    INPUT_TOKENS,
+    NO_LIMITS,
+    OUTPUT_TOKENS,
+    REQUESTS,
+    TOKENS,
+    Units,
+)
+from maxwell.gateway.scheduling.gauges import MINUTE_NS, LearnedPace, Mark, Pace, ReportedLimit
+from maxwell.gateway.scheduling.outages import OutageBreaker
+from maxwell.gateway.scheduling.slots import Slots
+from maxwell.units import NS_PER_MS, NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.gateway.rate_limit_ipc import Answer, Count, Demand, StatedLimits
+    from maxwell.records.rate_limits import LimitKind
+
+_STATED_BURST_NS: Final = 6 * NS_PER_S
+_SAMPLE_NS: Final = NS_PER_S
+
+
+class Shortage(NamedTuple):
+    """The limit that keeps a call from starting; see `RateLimit`."""
+
+    kind: LimitKind
+    capacity: int = 0
+    source: str = ""
+
+
+_OVERLOAD: Final = Shortage("overload")
+
+
+class Sent:
+    """A call that the limits have counted."""
+
+    __slots__ = (
+        "coming_output",
+        "is_accepted",
+        "is_retry",
+        "job",
+        "marks",
+        "number",
+        "sent_ns",
+        "units",
+    )
+
+    def __init__(self, number: int, job: int, units: Units, sent_ns: int, is_retry: bool) -> None:
+        self.number: Final = number
+        self.job: Final = job
+        self.units: Final = units
+        self.sent_ns: Final = sent_ns
+        self.is_retry: Final = is_retry
+        self.marks: Final[dict[str, Mark]] = {}
+        self.is_accepted = False
+        self.coming_output = 0
+
+
+class ProviderLimit:
+    """The limits that the operator states, that headers report and that refusals reveal."""
+
+    def __init__(self) -> None:
+        self.slots: Final = Slots()
+        self.breaker: Final = OutageBreaker()
+        self.in_flight: Final[dict[Sent, None]] = {}
+        self._stated, self._stated_by = NO_LIMITS, 0
+        self._stated_paces: dict[int, Pace] = {}
+        self._reported: dict[str, ReportedLimit] = {}
+        self._learned: dict[int, LearnedPace] = {}
+        self._pause, self._paused_until_ns = _OVERLOAD, 0
+        self.latest_refusal = _OVERLOAD
+        self._sent_count = self._sent_before_refusal = 0
+        self._accepted = [0] * len(DIMENSIONS)
+        """The totals of the calls that were not refused."""
+        self._samples: deque[tuple[int, list[int]]] = deque(maxlen=MINUTE_NS // _SAMPLE_NS)
+        self._largest_tokens = self._refused_calls = 0
+        self._coming_output = 0
+        """The expected output of the calls in flight, which the provider has yet to count."""
+
+    def configure(self, job: int, demand: Demand) -> None:
+        """Applies the limits that a call states. The newest job has read the newest tariff file."""
+        if job < self._stated_by:
+            return
+        self._stated_by, stated = job, demand.stated or NO_LIMITS
+        self.slots.count = stated.concurrent_calls or demand.server_slots
+        if stated != self._stated:
+            self._restate(stated)
+
+    def _restate(self, stated: StatedLimits) -> None:
+        self._stated, before = stated, self._stated_paces
+        self._stated_paces = {}
+        for dimension, per_minute in enumerate(stated.per_minute):
+            if per_minute:
+                pace = before.get(dimension) or Pace(per_minute, _STATED_BURST_NS)
+                pace.per_minute, self._stated_paces[dimension] = per_minute, pace
+
+    def stated_shortage(self, now_ns: int) -> Shortage | None:
+        """Returns the operator's limit that has no room, if any."""
+        for dimension, pace in self._stated_paces.items():
+            if now_ns < pace.free_at_ns:
+                return Shortage(DIMENSIONS[dimension], pace.per_minute, "tariff")
+        if self._stated.concurrent_calls and not self.slots.has_room(now_ns):
+            return Shortage("slots", self.slots.count, "tariff")
+        return None
+
+    def shortage(self, units: Units, now_ns: int, *, is_retry: bool = False) -> Shortage | None:
+        """Returns the limit that has no room for a call, if any."""
+        if now_ns < self._paused_until_ns:
+            return self._pause
+        if now_ns < self.breaker.free_at_ns:
+            return _OVERLOAD
+        if self._stated is not NO_LIMITS and (shortage := self.stated_shortage(now_ns)):
+            return shortage
+        if self.slots.count and not self.slots.has_room(now_ns):
+            return Shortage("slots", self.slots.count, "server")
+        for limit in self._reported.values():
+            size = units[limit.dimension]
+            # Only the provider can say whether a call is too large, so others must not wait for it.
+            if (size <= limit.limit or is_retry) and not limit.has_room(size, now_ns):
+                return Shortage(DIMENSIONS[limit.dimension], limit.per_minute, "headers")
+        for dimension, pace in self._learned.items():
+            if now_ns < pace.free_at_ns:
+                pace.needed_ns = now_ns
+                return Shortage(DIMENSIONS[dimension], pace.per_minute, "refusals")
+        return None
+
+    def is_tight(self, now_ns: int) -> bool:
+        """Returns whether more callers would soon have to wait."""
+        return any(limit.is_tight(now_ns) for limit in self._reported.values())
+
+    def on_sent(self, job: int, units: Units, now_ns: int, *, is_retry: bool) -> Sent:
+        """Counts a call that starts."""
+        self._sent_count += 1
+        sent = Sent(self._sent_count, job, units, now_ns, is_retry)
+        self.in_flight[sent] = None
+        self.slots.busy += 1
+        self.breaker.on_sent(now_ns)
+        if not self._samples or now_ns - self._samples[-1][0] >= _SAMPLE_NS:
+            self._samples.append((now_ns, self._accepted))
+        self._accepted = list(map(add, self._accepted, units))
+        sent.coming_output = self._coming_output = self._coming_output + units[OUTPUT_TOKENS]
+        for name, limit in self._reported.items():
+            size = units[limit.dimension]
+            sent.marks[name] = limit.take(size if size <= limit.limit else 0, now_ns)
+        for dimension, pace in self._stated_paces.items():
+            pace.take(units[dimension], now_ns)
+        if self._learned:
+            self._learned = {
+                d: pace for d, pace in self._learned.items() if now_ns - pace.needed_ns < MINUTE_NS
+            }
+            for dimension, pace in self._learned.items():
+                pace.take(units[dimension], now_ns)
+        return sent
+
+    def on_answer(self, sent: Sent, answer: Answer, now_ns: int) -> None:
+        """Learns from the provider's response. An accepted call may fail later."""
+        was_predicted = bool(sent.marks)
+        for count in answer.counts:
+            self._observe(sent, count, now_ns)
+        if answer.verdict == "accepted":
+            self._on_accepted(sent, now_ns)
+            return
+        if not sent.is_accepted:
+            self._refund(sent, answer)
+        self.latest_refusal = _OVERLOAD
+        if answer.verdict == "limited":
+            self.latest_refusal = Shortage(DIMENSIONS[answer.dimension or REQUESTS])
+            self._on_limited(sent, answer, now_ns, was_predicted=was_predicted)
+        elif answer.verdict == "overloaded":
+            self.breaker.on_failed(None if sent.is_retry else sent, sent.sent_ns, now_ns)
+            if self.breaker.is_open:
+                self._pause_for(answer, _OVERLOAD, now_ns)
+        elif answer.verdict == "rejected" or not self.breaker.was_up(now_ns):
+            if self.breaker.is_open:
+                self.breaker.close(now_ns)
+        else:
+            self.breaker.on_failed(sent.job, sent.sent_ns, now_ns)
+
+    def on_ended(self, sent: Sent, used: Units | None) -> None:
+        """Frees a call's slot, and corrects its estimate if its usage is known."""
+        del self.in_flight[sent]
+        self.slots.busy -= 1
+        self._coming_output -= sent.units[OUTPUT_TOKENS]
+        if used is not None:
+            for dimension, pace in self._stated_paces.items():
+                pace.correct(used[dimension] - sent.units[dimension])
+
+    def _observe(self, sent: Sent, count: Count, now_ns: int) -> None:
+        if (limit := self._reported.get(count.name)) is None:
+            limit = self._reported[count.name] = ReportedLimit(count, now_ns)
+            for other in self.in_flight:
+                if other.number >= sent.number:
+                    size = other.units[count.dimension] * (other is not sent)
+                    other.marks[count.name] = limit.take(min(size, count.limit), now_ns)
+        if sent.number > limit.observed and (mark := sent.marks.get(count.name)) is not None:
+            limit.observed = sent.number
+            coming = sent.coming_output if count.dimension == OUTPUT_TOKENS else 0
+            limit.observe(count, mark, coming, now_ns - sent.sent_ns, now_ns)
+
+    def _on_accepted(self, sent: Sent, now_ns: int) -> None:
+        sent.is_accepted = True
+        self._largest_tokens = max(self._largest_tokens, sent.units[TOKENS])
+        self.breaker.on_accepted(now_ns)
+        if sent.number > self._sent_before_refusal:
+            self._refused_calls = 0
+            for pace in self._learned.values():
+                pace.on_accepted(now_ns)
+
+    def _refund(self, sent: Sent, answer: Answer) -> None:
+        self._accepted = list(map(sub, self._accepted, sent.units))
+        for name in sent.marks:
+            limit = self._reported[name]
+            if sent.number > limit.observed and sent.units[limit.dimension] <= limit.limit:
+                limit.refund(sent.units[limit.dimension])
+        if answer.verdict == "rejected":  # A call that can never fit must not delay the others.
+            _refund_tokens(self._stated_paces, sent)
+            _refund_tokens(self._learned, sent)
+
+    def _on_limited(self, sent: Sent, answer: Answer, now_ns: int, *, was_predicted: bool) -> None:
+        self._refused_calls += not sent.is_retry
+        if self._is_own_fault(sent, answer):
+            _refund_tokens(self._learned, sent)
+            return
+        is_new = sent.number > self._sent_before_refusal
+        if is_new:
+            self._sent_before_refusal = self._sent_count
+        retry_after_ns = min(MINUTE_NS, answer.retry_after_ms * NS_PER_MS)
+        dimension = answer.dimension or REQUESTS
+        exhausted = [
+            self._reported[count.name]
+            for count in answer.counts
+            # The estimate of a call's tokens may be too low.
+            if count.remaining < 2 * sent.units[count.dimension]
+        ]
+        if exhausted:
+            limit = next((one for one in exhausted if one.dimension == dimension), exhausted[0])
+            units, is_mistake = sent.units[limit.dimension], is_new and was_predicted
+            limit.on_refused(units, retry_after_ns, now_ns, is_mistake=is_mistake)
+            shortage = Shortage(DIMENSIONS[limit.dimension], limit.per_minute, "headers")
+        else:
+            # Output is not known in advance, so it is paced by the number of calls.
+            dimension = TOKENS if dimension in {TOKENS, INPUT_TOKENS} else REQUESTS
+            pace, room_ns = self._learn(dimension, now_ns), now_ns + (retry_after_ns or NS_PER_S)
+            pace.on_refused(
+                room_ns, self._accepted[dimension], sent.units[dimension], is_new=is_new
+            )
+            shortage = Shortage(DIMENSIONS[dimension], pace.per_minute, "refusals")
+        if is_new:
+            self._pause_for(answer, shortage, now_ns)
+
+    def _is_own_fault(self, sent: Sent, answer: Answer) -> bool:
+        """Returns whether a call may have been refused for its size, which concerns no other."""
+        if answer.dimension == REQUESTS:
+            return False
+        if not self._largest_tokens:
+            others = (one.units[TOKENS] for one in self.in_flight if one is not sent)
+            return self._refused_calls < 2 or 2 * sent.units[TOKENS] > 3 * max(
+                others, default=1 << 62
+            )
+        return 2 * sent.units[TOKENS] > 3 * self._largest_tokens
+
+    def _learn(self, dimension: int, now_ns: int) -> LearnedPace:
+        if dimension not in self._learned:
+            recent = (one for one in self._samples if now_ns - one[0] <= MINUTE_NS)
+            since_ns, accepted = next(recent, self._samples[-1])
+            self._learned[dimension] = LearnedPace(since_ns, accepted[dimension])
+        return self._learned[dimension]
+
+    def _pause_for(self, answer: Answer, shortage: Shortage, now_ns: int) -> None:
+        until_ns = now_ns + min(MINUTE_NS, answer.retry_after_ms * NS_PER_MS)
+        if until_ns > self._paused_until_ns:
+            self._pause, self._paused_until_ns = shortage, until_ns
+
+
+def _refund_tokens(paces: Mapping[int, Pace], sent: Sent) -> None:
+    for dimension, pace in paces.items():
+        if dimension != REQUESTS:
+            pace.correct(-sent.units[dimension])
