@@ -10,7 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.nodes import Member, cluster, set_draining, tree
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.batch_pacing import BatchPacing
+from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batch_jobs import Batch
 from maxwell.cluster.http.batch_window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
@@ -61,8 +62,8 @@ def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
         Batch(replace(state, number=n), replace(row, cores=99 if n < 100 else 1))
         for n in range(260)
     ]
-    window, claimed = BatchWindow(), []
-    window.resize(2, batches)
+    window, claimed = BatchWindow(BatchPacing(list)), []
+    window.resize(1, 2, batches)
     for batch in batches:
         window.request(batch)
     for _ in range(20):
@@ -74,6 +75,20 @@ def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
             batch.waiting.clear()
             window.request(batch)
     assert claimed == [*range(100, 260)] * 2
+
+
+@pytest.mark.parametrize(("starts", "wanted"), [(0, {}), (1, {0: 1}), (30, {0: 4})])
+def test_paced_vms_that_start_at_home_get_rows_as_it_has_room(starts: int, wanted: dict) -> None:
+    vm = VmJob(is_implicit=True)
+    row = JobRow(name="w", id="w", home="a", work="{}", batch="w", vm=vm, is_paced=True)
+    state = ClusterBatch("w", 0, "", "", [], 0, 9, startable=True, cancellation=None)
+    pacing = BatchPacing(lambda: [row])
+    assert pacing.question() == {"w": 1}
+    pacing.on_claim(row)  # The answer does not include this one.
+    pacing.on_answer({"w": starts + 1})
+    window = BatchWindow(pacing)
+    window.resize(2, 8, [Batch(state, row)])
+    assert window.take_turns() == wanted
 
 
 def resident_kib(member: Member) -> int:

@@ -14,6 +14,7 @@ import maxwell
 from maxwell.api.node_address import Address
 from maxwell.cli.app import program, run_command_line
 from maxwell.cli.commands.submit import _command_submission
+from maxwell.client import requests
 from maxwell.client.submission import Terms, submission
 from maxwell.config import ProcessConfig, parse_fleet
 from maxwell.config.job_options import (
@@ -174,6 +175,16 @@ def test_submit_sends_a_sandboxs_provider_keys_only_through_a_socket(address, mo
     monkeypatch.setenv("OPENAI_API_KEY", "secret")
     work = _command_submission(["true"], {"confine": True, "energy_max": "1 J"}, (), address)
     assert ("OPENAI_API_KEY" in work.process.get("env", {})) == bool(address.socket)
+
+
+def test_default_parallel_is_sent_so_that_older_nodes_ignore_it():
+    """They reject unknown fields, and unknown query parameters beside `umask`."""
+    request = requests.submit(submission(["true"], {"count": 3}))
+    body = json.loads(request.body)
+    assert request.path.endswith("?has_default_parallel=1")
+    assert (body.keys(), body["process"]["parallel"]) == ({"id", "process", "folder", "umask"}, 3)
+    explicit = requests.submit(submission(["true"], {"count": 3, "parallel": 3}))
+    assert "has_default_parallel" not in explicit.path
 
 
 def test_false_switches_are_omitted():

@@ -69,9 +69,11 @@ class Job:
             program = {"module": "samples:hello.wasm", "args": [self.name]}
         else:
             program = {"command": ["simulated-program", self.name], "env": PROVIDER_KEY}
+        options = dict(self.options)
         return Submission(
             id=f"submission-of-{self.name}",
-            process={"name": self.name, **program, **self.options},
+            has_default_parallel=options.pop("has_default_parallel", False),
+            process={"name": self.name, **program, **options},
             folder=str(folder),
             carry=self.kind == "carried",
         )

@@ -62,6 +62,9 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     start from the command's directory."""
     directory: str = ""
     """The SHA-256 of an uploaded tar archive that becomes the working directory of a VM."""
+    has_default_parallel: bool = False
+    """Whether `parallel` is only an upper bound. A batch with a dollar limit then starts its jobs
+    as the model provider has room."""
 
     def __post_init__(self) -> None:
         # Authorization and placement recognize a command by its key, also for an entry point.

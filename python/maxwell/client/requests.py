@@ -91,7 +91,12 @@ def submit(submission: Submission) -> ApiRequest[Submitted]:
     if not submission.id:
         submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
     path = f"{API}/processes"
-    if submission.process is None or "command" in submission.process:
+    if submission.has_default_parallel:
+        # Older nodes would reject this field, and ignore the query only if it has no umask.
+        path += "?has_default_parallel=1"
+        umask = _current_umask() if submission.umask is None else submission.umask
+        submission = msgspec.structs.replace(submission, has_default_parallel=False, umask=umask)
+    elif submission.process is None or "command" in submission.process:
         # Older nodes ignore this query parameter, but would reject an unknown field in the body.
         path += f"?umask={_current_umask()}"
     return ApiRequest("POST", path, Submitted, _json(submission), is_long_poll=True)

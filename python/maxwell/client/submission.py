@@ -111,7 +111,10 @@ class Terms(TypedDict, total=False):
     count: int | None
     """The number of jobs to run as a batch. The returned handle refers to the whole batch."""
     parallel: int | None
-    """The maximum number of the batch's jobs that run at once; all, up to 1,024, if omitted."""
+    """The maximum number of the batch's jobs that run at once.
+
+    If omitted, up to 1,024 do, or under a dollar limit as many as the provider has room for.
+    """
     retries: int | None
     """The maximum number of restarts under the `on-failure` policy."""
     restart: Literal["never", "lost", "on-failure", "always"] | None
@@ -169,10 +172,12 @@ def submission(
         process["env"] = dict(env)
     if isinstance(stdin, str):
         process["stdin"] = stdin
-    if (count := terms.get("count")) is not None:
+    has_default_parallel = False
+    if (count := terms.get("count")) is not None and "parallel" not in process:
         from maxwell.config.batches import COUNT_MAX
 
-        process.setdefault("parallel", max(1, min(count, COUNT_MAX)))
+        process["parallel"] = max(1, min(count, COUNT_MAX))
+        has_default_parallel = "command" in process
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
     if inputs and "command" in process:
         raise ConfigError("`files` requires a Wasm module: a command uses the node's file system")
@@ -183,6 +188,7 @@ def submission(
         attach=stdin == PIPE,
         carry=bool(terms.get("carry")),
         masked_files=list(terms.get("masked_files", ())),
+        has_default_parallel=has_default_parallel,
     )
 
 

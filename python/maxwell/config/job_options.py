@@ -396,8 +396,8 @@ JOB_OPTIONS: Final = (
     JobOption(
         "parallel", schema=2, requires=("count", None), is_grantable=True,
         flag=Flag("--parallel", "N", BATCHES, "submit",
-            "Run at most N jobs of the batch at once and queue the rest.  [default: all, up to "
-            "1024]", values="count"),
+            "Run at most N jobs of the batch at once and queue the rest.  [default: up to 1024; "
+            "under a dollar limit, as many as the provider has room for]", values="count"),
     ),
     JobOption(
         "restart", schema=1, is_grantable=True,

@@ -334,6 +334,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the submitter left `parallel` to the node, which may then start fewer jobs."""
     batch: str = ""
     """Name of the batch that the process belongs to."""
+    cluster_batch: str = ""
+    """The same for a job that the cluster assigned, which the engine runs as a single job."""
     index: int = 0
     """Number of this copy, starting at 1; 0 if the process is not a copy."""
     start_after_ns: int = 0
@@ -393,6 +395,11 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The ID of the cluster job, if `result_streams` is set."""
     result_streams: tuple[str, ...] = ()
     """Streams that are sent to a cluster job's home node instead of being verified locally."""
+
+    @property
+    def batch_name(self) -> str:
+        """The name of the process's batch, whether this node or the cluster runs it."""
+        return self.batch or self.cluster_batch
 
     @property
     def is_template(self) -> bool:

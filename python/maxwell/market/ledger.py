@@ -249,6 +249,13 @@ class Ledger:
 
     # Queries.
 
+    def limits_dollars(self, account: str) -> bool:
+        """Returns whether a grant or a daily limit bounds the cost of an account's model calls."""
+        return (
+            self.grants.remaining_microusd(account) is not None
+            or self.daily_limits.limit_microusd(self.grants.payer_of(account)) is not None
+        )
+
     def balance(self, name: str) -> int:
         """Returns an account's available credits, capped by any grant limits.
 

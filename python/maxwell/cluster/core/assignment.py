@@ -110,7 +110,10 @@ class JobAssignment:
             return True
         if row.gpus and capacity.free_gpus() < row.gpus:
             return False
-        cores = (row.cores or capacity.cores) if self.is_queued(row) else 0
+        is_queued = self.is_queued(row)
+        if is_queued and not capacity.pacing.has_room(row):
+            return False
+        cores = (row.cores or capacity.cores) if is_queued else 0
         return capacity.fits(cores, row.memory_bytes, capacity.free())
 
     def is_preferred(self) -> bool:
@@ -213,6 +216,7 @@ class JobAssignment:
     def claim(self, row: JobRow) -> WriteJob:
         """Returns the write that reserves a job's next attempt for this node."""
         self._capacity.claimed[row.name] = row
+        self._capacity.pacing.on_claim(row)
         fence, attempts, grants = row.fence + 1, row.lives, row.grants
         is_evacuee = row.evacuated_from not in ("", self._name) and self._name != row.home
         discount_ppm = self._leases.metrics.discount_ppm if is_evacuee else 0

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.cluster.core.batch_pacing import BatchPacing
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
@@ -48,12 +50,14 @@ class Capacity:
     Attributes:
         claimed: the jobs that this node is claiming, and that have no attempt yet.
         busy_gpus: the number of cards that other runs, nodes or programs on the machine occupy.
+        pacing: the room that the model provider has for the jobs of paced batches.
     """
 
     def __init__(self, cache: JobCache, leases: LeaseManager) -> None:
         self._cache, self._leases = cache, leases
         self.claimed: Final[dict[str, JobRow]] = {}
         self.busy_gpus = 0
+        self.pacing: Final = BatchPacing(lambda: (row for row, _ in self._jobs()))
         self._loads: dict[str, ProcessLoad] = {}
         self._exited: dict[str, int] = {}
         self._available_bytes: int | None = None

@@ -58,7 +58,9 @@ class JobQueue:
         self._moved_ms = 0
         """When a job that this node coordinates last left the queue."""
         self.skipped: Final[dict[str, None]] = {}
-        """The jobs that this node had no memory for. It claims them as soon as it has."""
+        """The jobs that this node lacked memory or provider room for. It claims them later."""
+        self.is_yielding = False
+        """Whether this node has just returned a message, which it must not pull again at once."""
         self.held: Final[set[str]] = set()
         """The jobs that wait for room on this node. It takes no others meanwhile."""
 
@@ -73,6 +75,12 @@ class JobQueue:
             return None
         return "wait" if self._assignment.is_preferred() else "poll"
 
+    @property
+    def poll_ms(self) -> int:
+        """The interval between polls. It is longer while a paced batch's messages keep coming."""
+        rows = map(self._cache.rows.get, self.skipped)
+        return POLL_MS * (3 if any(row and row.is_paced for row in rows) else 1)
+
     def take(self, message: Enqueue, deliveries: int, now_ms: int) -> list[Action] | None:
         """Handles a message whose row has just been read. Returns None to leave it to a peer."""
         name, assignment = message.name, self._assignment
@@ -85,18 +93,26 @@ class JobQueue:
             return []  # If the job still waits after that write, it gets a new message.
         if name not in self._cache.attempts and assignment.can_claim(row):
             return [assignment.claim(row)]
+        local = self._members.nodes[self._members.name]
+        if not self._capacity.pacing.has_room(row) and assignment.is_eligible(row, local):
+            self._skip(name)
+            # Peers get one chance, so that the jobs behind it do not wait long.
+            self.is_yielding = deliveries == 1 and len(self._members.ring.up) > 1
+            return None if self.is_yielding else []
         if may_pass:
             return None
-        local = self._members.nodes[self._members.name]
         target = local.name if assignment.is_eligible(row, local) else assignment.choose_node(row)
         if target == local.name:
             if not self._has_memory(row):
-                self.skipped[name] = None
-                if len(self.skipped) > SKIPPED_MAX:
-                    self.skipped.popitem()
+                self._skip(name)
                 return []  # It goes to the back of the queue when it is published again.
             self.held.add(name)
         return [assignment.offer(row, target=target)] if target else []
+
+    def _skip(self, name: str) -> None:
+        self.skipped[name] = None
+        if len(self.skipped) > SKIPPED_MAX:
+            self.skipped.popitem()
 
     def _has_memory(self, row: JobRow) -> bool:
         """Returns whether a job lacks only cores. Sleeping jobs can keep their memory for days."""
@@ -127,7 +143,7 @@ class JobQueue:
             if assignment.can_claim(row):
                 actions.append(assignment.claim(row))
                 return
-            if self._has_memory(row):
+            if self._has_memory(row) and self._capacity.pacing.has_room(row):
                 self.held.add(row.name)
         if row.home not in members.ring.homes:
             return

@@ -286,6 +286,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The nodes of the latest failed attempts, which a retry avoids. Also droppable."""
     is_paused: bool = False
     """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
+    is_paced: bool = False
+    """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
 
     @property
     def is_placeholder(self) -> bool:

@@ -13,35 +13,52 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
 
+    from maxwell.cluster.core.batch_pacing import BatchPacing
     from maxwell.cluster.http.batch_jobs import Batch
 
 WINDOW_MIN: Final = 16
 WINDOW_MAX: Final = 512
 """Bounds of the window, which has two rows for each core in the cluster."""
+PACED_ROWS_PER_NODE: Final = 2
+"""A paced batch's rows may wait for long, and each is published again and again meanwhile."""
 
 
 class BatchWindow:
     """Shares the waiting rows among the batches that this node holds."""
 
-    def __init__(self) -> None:
+    def __init__(self, pacing: BatchPacing) -> None:
+        self._pacing = pacing
         self._total = self._each = WINDOW_MIN
+        self._nodes = 1
         self._next: defaultdict[Hashable, dict[Batch, None]] = defaultdict(dict)
         """The batches that have room for rows, in order of their turns, by requirements."""
         self._fed: dict[Hashable, set[Batch]] = {}
         """The batches that have had a turn and may still have waiting rows."""
 
-    def resize(self, cores: int, batches: Iterable[Batch]) -> None:
+    def resize(self, nodes: int, cores: int, batches: Iterable[Batch]) -> None:
         """Adapts to the size of the cluster and the number of batches."""
         queues, before = [batch for batch in batches if batch.state.startable], self._each
+        self._nodes = max(1, nodes)
         self._total = min(max(WINDOW_MIN, 2 * cores), WINDOW_MAX)
         self._each = max(1, self._total // max(1, len(queues)))
         self._fed = {key: fed for key, fed in self._fed.items() if any(b.waiting for b in fed)}
-        for batch in queues if self._each > before else ():
-            self.request(batch)
+        for batch in queues:
+            if self._each > before or batch.template.is_paced:
+                self.request(batch)
+
+    def _rows_max(self, batch: Batch) -> int:
+        row = batch.template
+        if not row.is_paced:
+            return self._each
+        rows_max = min(self._each, PACED_ROWS_PER_NODE * self._nodes)
+        if row.vm is not None and row.vm.is_implicit:  # It bypasses the queue, and starts here.
+            return min(rows_max, self._pacing.starts(batch.state.name))
+        return rows_max
 
     def request(self, batch: Batch) -> None:
         """Gives a batch a turn once half of its rows are gone, so that indexes come in groups."""
-        if batch.state.queued and 2 * len(batch.waiting) <= self._each:
+        rows_max = self._rows_max(batch)
+        if batch.state.queued and rows_max and 2 * len(batch.waiting) <= rows_max:
             self._next[_requirements(batch)][batch] = None
 
     def take_turns(self) -> dict[int, int]:
@@ -52,7 +69,7 @@ class BatchWindow:
             while line and len(fed) < self._total:
                 del line[batch := next(iter(line))]
                 fed.add(batch)
-                room = self._each - len(batch.waiting)
+                room = self._rows_max(batch) - len(batch.waiting)
                 wanted[batch.state.number] = batch.state.last_index + room
             if not line:
                 del self._next[key]

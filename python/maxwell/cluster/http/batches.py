@@ -75,7 +75,7 @@ class BatchSubmitter:
         self._batches: dict[int, Batch] = {}
         self._jobs: dict[str, BatchJob] = {}
         self._exits: dict[BatchJob, BatchJobExit] = {}
-        self._window = BatchWindow()
+        self._window = BatchWindow(member.reconciler.capacity.pacing)
         self._epoch = 0
         self._polled_ms = 0
         self._underfunded = 0
@@ -137,7 +137,8 @@ class BatchSubmitter:
         self._needs_sync = False
         await self._refund(list(exits))
         waits = {n: funding_wait(b.template) for n, b in self._batches.items() if b.is_underfunded}
-        request = SyncBatches(list(exits.values()), wanted, is_full, waits)
+        held = {number for number, batch in self._batches.items() if self._is_held(batch)}
+        request = SyncBatches(list(exits.values()), wanted, is_full, waits, held)
         response = await self._engine.request(request, ClusterBatches)
         for job in exits:
             self._forget(job)
@@ -166,8 +167,14 @@ class BatchSubmitter:
             self._check(job)
 
     def _resize_window(self) -> None:
-        cores = sum(node.cells for node in self._member.reconciler.nodes.values() if node.is_up)
-        self._window.resize(cores, self._batches.values())
+        cores = [node.cells for node in self._member.reconciler.nodes.values() if node.is_up]
+        self._window.resize(len(cores), sum(cores), self._batches.values())
+
+    def _is_held(self, batch: Batch) -> bool:
+        """Returns whether a batch has a further job, for which this node's provider has no room."""
+        if not (batch.template.is_paced and (batch.waiting or batch.state.startable)):
+            return False
+        return not self._member.reconciler.capacity.pacing.starts(batch.state.name)
 
     async def _refund(self, exited: list[BatchJob]) -> None:
         """Refunds unused shares first, so that the balance is final when a batch ends."""

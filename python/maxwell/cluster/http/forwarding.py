@@ -39,6 +39,8 @@ _CREATED: Final = 201
 class _ForwardedSubmission(msgspec.Struct, frozen=True):
     submission: api.Submission
     directory: CarriedDirectory | None
+    has_default_parallel: bool = False
+    """Taken out of `submission`, where an older home node would reject it."""
 
 
 class HomeForwarder:
@@ -129,11 +131,14 @@ class HomeForwarder:
         directory = await self._handlers.router.pack(submission)
         if directory:  # An older home ignores `directory.patterns`, but rejects `exclude` by name.
             spec = directory.add_patterns(spec)
+        forwarded = _ForwardedSubmission(
+            replace(spec, has_default_parallel=False), directory, spec.has_default_parallel
+        )
         proxy = self._proxy.to(
             node,
             grant=None,
             unreachable=home_down_error(f"account {account!r}", node),
-            body=encode(_ForwardedSubmission(spec, directory)),
+            body=encode(forwarded),
             files=(*spec.files.values(), *([directory.digest] if directory else [])),
         )
 
@@ -155,6 +160,7 @@ class HomeForwarder:
 
     async def _accept(self, request: Request) -> ASGIApp:
         forwarded = await read_json_body(request, _ForwardedSubmission)
+        forwarded.submission.has_default_parallel = forwarded.has_default_parallel
         names = await self._handlers.router.submit(forwarded.submission, forwarded.directory)
         return json_response(api.Submitted(processes=names), _CREATED)
 

@@ -257,7 +257,7 @@ class SubmissionRouter:
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
         account, _, home = config.account.partition("@")  # This node may have taken it over.
-        stored = replace(spec, id="")
+        stored = replace(spec, id="", has_default_parallel=False)  # Older nodes reject it.
         if home:
             stored.process = (spec.process or {}) | {"account": account}
         row = JobRow(
@@ -274,6 +274,7 @@ class SubmissionRouter:
             if vm or "memory_max" in (spec.process or {})
             else 0,
             is_urgent=has_bid and not config.is_template,
+            is_paced=config.has_default_parallel and config.spend_max_microusd is not None,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,
             folder=carried.digest,

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import BatchRoom, GetBatchRoom
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -99,12 +100,21 @@ class EngineMonitor:
                 if p.outcome is None and p.pid not in self._exited
             }
             self._member.reconciler.capacity.on_sample(loads, self._host.available_memory_bytes())
+            await self._poll_batch_room()
             self._member.wake()
             if not processes:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(METRICS_INTERVAL_S):
                         await self._has_processes.wait()
             await asyncio.sleep(max(SAMPLE_INTERVAL_S, SAMPLE_S_PER_PROCESS * len(processes)))
+
+    async def _poll_batch_room(self) -> None:
+        pacing = self._member.reconciler.capacity.pacing
+        starts: dict[str, int] = {}
+        if active := pacing.question():
+            with suppress(MaxwellError):
+                starts = (await self._engine.request(GetBatchRoom(active), BatchRoom)).starts
+        pacing.on_answer(starts)
 
     def _is_sleeping(self, process: api.Process) -> bool:
         if process.paused or process.state != "pending":

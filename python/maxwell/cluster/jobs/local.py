@@ -286,6 +286,8 @@ class LocalJobs:
                 process = replace(process, reserved_uj=process.funds_uj)
         if row.node != row.home:
             process = replace(process, home_account=row.account)
+        if row.batch:
+            process = replace(process, cluster_batch=row.batch)
         if row.retry_delay_ns:
             process = replace(process, start_after_ns=row.retry_delay_ns)
         if row.result_streams and (row.node != row.home or row.is_movable):

@@ -74,8 +74,11 @@ class QueueWorker:
             self._published.clear()
             if not (await self._queue.pull(partial(self._take, waits), waits=waits) or waits):
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_MS / 1_000):
+                    async with asyncio.timeout(self._reconciler.queue.poll_ms / 1_000):
                         await self._published.wait()
+            elif self._reconciler.queue.is_yielding:
+                self._reconciler.queue.is_yielding = False
+                await asyncio.sleep(POLL_MS / 1_000)
 
     async def _take(self, has_waited: bool, job: Enqueue, deliveries: int) -> bool:
         mode = self._mode()

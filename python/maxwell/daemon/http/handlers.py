@@ -395,8 +395,10 @@ def _digest(request: Request) -> str:
 
 
 async def read_submit_body(request: Request) -> api.Submission:
-    """Reads a submission and applies the `umask` query parameter."""
+    """Reads a submission and applies the query parameters."""
     submission = await read_json_body(request, api.Submission)
+    if "has_default_parallel" in request.query_params:
+        submission.has_default_parallel |= _query(request, "submit").flag("has_default_parallel")
     if submission.umask is None and "umask" in request.query_params:
         submission.umask = _query(request, "submit").number("umask")
         digits = request.query_params["umask"]

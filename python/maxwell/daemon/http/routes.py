@@ -135,7 +135,10 @@ ROUTES: Final[Sequence[Route]] = (
         api.Submitted,
         status=201,
         body=api.Submission,
-        parameters=(Parameter("umask", "Default for the body's `umask`, in decimal", "integer"),),
+        parameters=(
+            Parameter("umask", "Default for the body's `umask`, in decimal", "integer"),
+            Parameter("has_default_parallel", "Sets the body's field of that name", "boolean"),
+        ),
         error_statuses=(400, 402, 409, 413),
     ),
     Route(

@@ -252,6 +252,10 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     )
     if "funds" not in (body.process or {}):
         processes = map(mark_default_funds, processes)
+    if body.has_default_parallel:
+        processes = (
+            msgspec.structs.replace(p, has_default_parallel=p.is_template) for p in processes
+        )
     return Submit(
         id=body.id,
         processes=tuple(_within_size_limit(processes)),

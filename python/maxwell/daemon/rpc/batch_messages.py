@@ -97,6 +97,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}
     """Why a batch's next job waits for credits, by batch number."""
+    held: set[int] = set()
+    """The numbers of the batches whose next job waits for room at the model provider."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
@@ -121,3 +123,16 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     batches: list[ClusterBatch]
     ended: set[int]
     """The numbers of the batches that have finished or left this node."""
+
+
+class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):
+    """Asks the call scheduler how many more jobs of some batches may start on this node."""
+
+    active: dict[str, int]
+    """The number of each batch's jobs that this node has."""
+
+
+class BatchRoom(msgspec.Struct, frozen=True, tag="batch_room"):
+    """The response to `GetBatchRoom`, by batch name."""
+
+    starts: dict[str, int]

@@ -21,7 +21,9 @@ from maxwell.config.schema import (
     SponsorConfig,
 )
 from maxwell.daemon.rpc.batch_messages import (
+    BatchRoom,
     ClusterBatches,
+    GetBatchRoom,
     ReservationOperation,
     Shares,
     SyncBatches,
@@ -319,6 +321,7 @@ Operation: TypeAlias = (
     | Explain
     | Submit
     | SyncBatches
+    | GetBatchRoom
     | Kill
     | Pause
     | Resume
@@ -483,6 +486,7 @@ Result: TypeAlias = (
     | VmSuspended
     | ExecSocket
     | ClusterBatches
+    | BatchRoom
     | Shares
     | Text
     | AccountList

@@ -41,6 +41,15 @@ STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
 QUIESCE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for active jobs, so that a restart does not interrupt short ones."""
+ROOM_MAX: Final = 32
+"""Maximum number of a paced batch's jobs that the cluster may start before it asks again."""
+HELD_NOTICE_S: Final = 10.0
+"""How long a batch must wait for the provider before its status says so."""
+HELD_GAP_S: Final = 2.0
+"""The wait is over once no job has been held back for this long."""
+HELD_REASON: Final = (
+    "starting further jobs as the provider has room; --parallel sets a fixed number"
+)
 
 
 @dataclass
@@ -54,6 +63,9 @@ class _Batch:
     """The state that `sync` last reported, without the template and the indexes."""
     credit_wait: str = ""
     """Why the next job waits for credits, in words; empty if it does not."""
+    held_from_s: float = 0
+    held_until_s: float = 0
+    """The latest period in which the call scheduler held its next job back, in monotonic time."""
 
     @property
     def config(self) -> ProcessConfig:
@@ -72,11 +84,19 @@ class _Batch:
     def has_free_slot(self) -> bool:
         return len(self.cursor.active) < (self.config.parallel or 0)
 
+    def hold(self, now_s: float) -> None:
+        """Records that the next job waits for room at the model provider."""
+        if now_s >= self.held_until_s:
+            self.held_from_s = now_s
+        self.held_until_s = now_s + HELD_GAP_S
+
     def status(self, clock: Clock, bytes_max: int = TEXT_BYTES_MAX) -> api.Process:
         status = batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
         has_next = self.template.cluster_job or (self.has_queued and self.has_free_slot)
-        is_waiting = self.credit_wait and has_next and status.outcome is None
-        return replace(status, reason=self.credit_wait) if is_waiting else status
+        is_held = self.held_from_s + HELD_NOTICE_S <= clock.monotonic_s() < self.held_until_s
+        reason = self.credit_wait or (HELD_REASON if is_held else "")
+        is_waiting = reason and has_next and status.outcome is None
+        return replace(status, reason=reason) if is_waiting else status
 
 
 class BatchManager:
@@ -376,6 +396,25 @@ class BatchManager:
         funded = self._engine.processes.batch_sizes[config.name]
         return spare >= (len(active) - funded) * credits
 
+    def _is_paced(self, config: ProcessConfig) -> bool:
+        """Returns whether the call scheduler decides when a batch's jobs start."""
+        if not (config.has_default_parallel and config.command):
+            return False
+        ledger = self._engine.economy.ledger
+        return config.spend_max_microusd is not None or ledger.limits_dollars(config.account)
+
+    def _has_room(self, name: str, active: int) -> bool:
+        calls = self._engine.model_calls
+        return calls is None or calls.may_start(name, active)
+
+    def room(self, request: batch_messages.GetBatchRoom) -> batch_messages.BatchRoom:
+        """Returns how many jobs of each paced batch this node may claim from the cluster."""
+        starts = dict.fromkeys(request.active, 0)
+        for name, active in request.active.items():
+            while starts[name] < ROOM_MAX and self._has_room(name, active + starts[name]):
+                starts[name] += 1
+        return batch_messages.BatchRoom(starts)
+
     def _start(self, batch: _Batch) -> bool:
         """Starts a batch's next job, or returns False if it has to wait."""
         engine = self._engine
@@ -383,6 +422,11 @@ class BatchManager:
             return False
         newest = self.waiting_job(batch.config.name)
         if newest is not None and newest.awaits_resources:
+            return False
+        name, active = batch.config.name, len(batch.cursor.active)
+        if self._is_paced(batch.config) and not self._has_room(name, active):
+            batch.credit_wait = ""
+            batch.hold(self._clock.monotonic_s())
             return False
         credits = engine.start_credits(batch.config, batch.admitted)
         if batch.cursor.active and not self._can_fund_next(batch, credits):
@@ -453,6 +497,8 @@ class BatchManager:
             if batch := self._synced.get(number):
                 batch.credit_wait = request.credit_waits.get(number, "")
         self._underfunded = set(request.credit_waits)
+        for number in request.held & self._synced.keys():
+            self._synced[number].hold(self._clock.monotonic_s())
         if request.is_full:
             self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}
             for batch in self._unsynced.values():

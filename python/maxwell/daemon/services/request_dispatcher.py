@@ -95,6 +95,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ListGrants,
         messages.GetSupply,
         messages.GetUsage,
+        batch_messages.GetBatchRoom,
         batch_messages.ListShares,
         reward_messages.ListRewards,
         reward_messages.SetRewardOwner,
@@ -411,6 +412,8 @@ class RequestDispatcher:
                 return self._submissions.submit(number, operation)
             case batch_messages.SyncBatches():
                 return self.batches.sync(operation)
+            case batch_messages.GetBatchRoom():
+                return self.batches.room(operation)
             case messages.ListProcesses():
                 return messages.ProcessList(self._list(operation))
             case messages.GetProcess(name, awaits_admission=True) | messages.Kill(

@@ -173,11 +173,7 @@ class ProcessDriver(CommandDriver):
         return self._selector.fileno()
 
     def start_warnings(self, spec: ProcessConfig) -> list[str]:
-        ledger = self._engine.economy.ledger
-        is_limited = (
-            ledger.grants.remaining_microusd(spec.account) is not None
-            or ledger.daily_limits.limit_microusd(ledger.grants.payer_of(spec.account)) is not None
-        )
+        is_limited = self._engine.economy.ledger.limits_dollars(spec.account)
         return start_warnings(spec, self._environment(spec), is_payer_limited=is_limited)
 
     def start(
