@@ -31,6 +31,7 @@ BENCHES: Final = (
     "agents",
     "active_agents",
     "rate_limits",
+    "call_replay",
     "multicore",
     "schedulers",
     "microvm",
@@ -68,6 +69,7 @@ separate tables.
 
 BY_NAME_ONLY: Final = {
     "active_agents",
+    "call_replay",
     "cluster_scale",
     "cluster_simulation",
     "heat_scenarios",

@@ -442,7 +442,7 @@ def main() -> None:
     add("--outage-s", type=float, default=120)
     add("--bid", default="100", help="the high bid")
     add("--quality", default="0.007", help="`quality_bits_per_joule`; about a solver's")
-    add("--node-setting", default="temperature_log2 = 0", help="TOML for `quality`'s nodes")
+    add("--node-setting", default="", help="TOML for `quality`'s nodes")
     add("--llama", type=Path, default=FRAMEWORKS, help="holds llama/bin and model.gguf")
     add("--llama-steps", type=int, default=8)
     options = parser.parse_args()

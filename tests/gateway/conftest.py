@@ -26,8 +26,8 @@ from maxwell.gateway.server import run
 from maxwell.records.model_bill import ModelBill
 from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true
+from support.virtual_crowd import Agent
 
-from .crowd import Agent
 from .provider import Provider, serving
 
 KILOJOULE = 1_000_000_000

@@ -8,9 +8,9 @@ from maxwell.gateway.budget import Purse
 from maxwell.gateway.scheduling.scheduler import RateScheduler
 from maxwell.records.energy_cost_pair import NOTHING
 from support.provider import Behavior, serving
+from support.virtual_crowd import TERMS
 
 from .conftest import GatewayHarness, ThreadGateway
-from .crowd import TERMS
 
 SERVICES = ("openai", "anthropic", "azure", "gemini", "openrouter", "ollama")
 APIS = {

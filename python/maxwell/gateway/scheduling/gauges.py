@@ -16,7 +16,8 @@ _DAY_NS: Final = 86_400 * NS_PER_S
 _MARGIN_PPM_MIN: Final = 15_000
 _MARGIN_PPM_MAX: Final = 60_000
 _CAREFUL_NS: Final = 5 * MINUTE_NS
-_EVEN_PPM: Final = 980_000
+_EVEN_PPM_MIN: Final = 900_000
+_EVEN_STEP_PPM: Final = 20_000
 _LOAD_NS: Final = 8 * NS_PER_S
 """The time over which `ReportedLimit` averages its use."""
 _BACKOFF_PPM: Final = 930_000
@@ -125,6 +126,7 @@ class ReportedLimit:
         self._taken = self._corrections = 0
         self._margin_ppm = self._careful_until_ns = 0
         self._pace: Pace | None = None
+        self._even_ppm = PPM
         self._load_ns = self._load_at_ns = 0
         self.observed = 0
         """The number of the latest call whose response has been applied."""
@@ -142,10 +144,10 @@ class ReportedLimit:
             needed_ns += self._window_ns * self._margin_ppm // PPM
         return now_ns - self._empty_at_ns >= min(needed_ns, self._window_ns)
 
-    def is_tight(self, now_ns: int) -> bool:
-        """Returns whether half of the limit is gone, or it is being used faster than it refills."""
+    def load_ppm(self, now_ns: int) -> int:
+        """Returns the recent use as a part of the refill; all of it if half the limit is gone."""
         is_low = 2 * (now_ns - self._empty_at_ns) < self._window_ns
-        return is_low or self._load(now_ns) > _LOAD_NS
+        return PPM if is_low else self._load(now_ns) * PPM // _LOAD_NS
 
     def take(self, units: int, now_ns: int) -> Mark:
         """Counts a call that starts."""
@@ -154,7 +156,7 @@ class ReportedLimit:
         self._load_ns, self._load_at_ns = self._load(now_ns) + time_ns, now_ns
         self._taken += units
         if self._pace is not None:
-            self._pace.per_minute = max(1, self.per_minute * _EVEN_PPM // PPM)
+            self._pace.per_minute = max(1, self.per_minute * self._even_ppm // PPM)
             self._pace.take(units, now_ns)
         return Mark(self._level(now_ns) - self._corrections, self._taken)
 
@@ -188,7 +190,7 @@ class ReportedLimit:
         if not is_mistake:
             return
         if now_ns >= self._careful_until_ns:
-            self._margin_ppm, self._pace = 0, None
+            self._margin_ppm, self._pace, self._even_ppm = 0, None, PPM
         self._careful_until_ns = now_ns + _CAREFUL_NS
         self._margin_ppm = max(_MARGIN_PPM_MIN, 2 * self._margin_ppm)
         if (
@@ -197,6 +199,7 @@ class ReportedLimit:
             or retry_after_ns > time_ns + 2 * NS_PER_S
         ):
             self._margin_ppm, self._pace = 0, Pace(1, _EVEN_BURST_NS)
+            self._even_ppm = max(_EVEN_PPM_MIN, self._even_ppm - _EVEN_STEP_PPM)
 
     def _resize(self, count: Count) -> None:
         """Derives the period of the limit from the time that its deficit takes to refill."""

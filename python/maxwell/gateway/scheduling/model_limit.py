@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
 _FIRST_OUTPUT_TOKENS: Final = 1_024
 """The assumed length of replies until one has arrived."""
-_SMALLEST: Final = (1, 0, 0, 0)
 _RESTORED_SLACK_TOKENS: Final = 16
 SLOT_WAIT_NS: Final = 240 * NS_PER_S
 """No slot is kept for a conversation while another call has waited this long."""
@@ -79,7 +78,7 @@ class ModelLimit:
         queue = self.queue
         call, shortage = queue.first(now_ns), None
         # A turn is sold as late as possible, so that every bidder can compete for it.
-        if call is None and (shortage := self.room.shortage(_SMALLEST, now_ns)) is None:
+        if call is None and (shortage := self.room.shortage(self._typical(now_ns), now_ns)) is None:
             call = queue.auction(lambda one: self._size(one, now_ns), now_ns)
         if shortage := shortage if call is None else self.shortage(call, now_ns):
             self.binding = queue.shortage = shortage
@@ -105,6 +104,12 @@ class ModelLimit:
                 queue.bidders.charge(call.path, queue.wins(kind, size) - wins)
         if used and demand.server_slots and record.conversation:
             self._keep_slot(call, record, now_ns)
+
+    def _typical(self, now_ns: int) -> Units:
+        """Returns the size of the oldest waiting call, unless the last one sent was smaller."""
+        oldest = self.units(next(iter(self.queue.calls)), now_ns)
+        requests, tokens, input_tokens, output_tokens = map(min, oldest, self.room.latest_units)
+        return requests, tokens, input_tokens, output_tokens
 
     def _size(self, call: QueuedCall, now_ns: int) -> tuple[str, int | None]:
         """Returns the binding limit, and the call's size in it unless only its reply will tell."""

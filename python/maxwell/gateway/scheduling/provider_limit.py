@@ -79,6 +79,7 @@ class ProviderLimit:
         self._learned: dict[int, LearnedPace] = {}
         self._pause, self._paused_until_ns = _OVERLOAD, 0
         self.latest_refusal = _OVERLOAD
+        self.latest_units: Units = (1, 0, 0, 0)
         self._sent_count = self._sent_before_refusal = 0
         self._accepted = [0] * len(DIMENSIONS)
         """The totals of the calls that were not refused."""
@@ -134,15 +135,15 @@ class ProviderLimit:
                 return Shortage(DIMENSIONS[dimension], pace.per_minute, "refusals")
         return None
 
-    def is_tight(self, now_ns: int) -> bool:
-        """Returns whether more callers would soon have to wait."""
-        return any(limit.is_tight(now_ns) for limit in self._reported.values())
+    def load_ppm(self, now_ns: int) -> int:
+        """Returns how much of the busiest reported limit is in use."""
+        return max((limit.load_ppm(now_ns) for limit in self._reported.values()), default=0)
 
     def on_sent(self, job: int, units: Units, now_ns: int, *, is_retry: bool) -> Sent:
         """Counts a call that starts."""
         self._sent_count += 1
         sent = Sent(self._sent_count, job, units, now_ns, is_retry)
-        self.in_flight[sent] = None
+        self.in_flight[sent], self.latest_units = None, units
         self.slots.busy += 1
         self.breaker.on_sent(now_ns)
         if not self._samples or now_ns - self._samples[-1][0] >= _SAMPLE_NS:

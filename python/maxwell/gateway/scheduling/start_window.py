@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.units import NS_PER_S
+from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from maxwell.gateway.scheduling.model_limit import ModelLimit
@@ -18,7 +18,9 @@ _DOUBLING_NS: Final = 3 * NS_PER_S
 _JOBS_PER_S_MAX: Final = 16
 _CAUTIOUS_DOUBLING_NS: Final = 30 * NS_PER_S
 _CAUTIOUS_NS: Final = 120 * NS_PER_S
-"""For this long after a limit has been tight, the window grows slowly."""
+"""For this long after a limit has been busy, the window grows slowly."""
+_BUSY_PPM: Final = PPM // 4
+"""Prompts grow, so jobs that use this much of a limit may soon use all of it."""
 _LIMITS_MAX: Final = 8
 _SCALE: Final = 1 << 20
 
@@ -48,11 +50,12 @@ class StartWindow:
         """Returns whether a job may start beside `active` others."""
         elapsed_ns, self.asked_ns = min(NS_PER_S, now_ns - self.asked_ns), now_ns
         # If only other jobs' calls wait, the batch has less than its share.
-        if self.held_calls or any(
-            limit.room.is_tight(now_ns) and not limit.queue.calls for limit in self._limits
-        ):
-            self._jobs = min(self._jobs, max(1, active) * _SCALE)
+        loads_ppm = (limit.room.load_ppm(now_ns) for limit in self._limits if not limit.queue.calls)
+        load_ppm = PPM if self.held_calls else max(loads_ppm, default=0)
+        if load_ppm >= _BUSY_PPM:
             self._cautious_until_ns = now_ns + _CAUTIOUS_NS
+        if load_ppm >= PPM:
+            self._jobs = min(self._jobs, max(1, active) * _SCALE)
             return not active
         if (active + 1) * _SCALE > self._jobs:
             is_cautious = now_ns < self._cautious_until_ns

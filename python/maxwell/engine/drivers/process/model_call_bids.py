@@ -44,7 +44,7 @@ class CallBids:
         self._reserve_ppm = reserve_ppm
         self._on_change = on_change
         self.payers: Final = _payers(entry, economy)
-        self.batch: Final = entry.config.batch
+        self.batch: Final = entry.config.batch_name
         self.yields_in_loops: Final = entry.config.on_loop != "ignore"
 
     @property

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections import deque
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
@@ -48,7 +47,7 @@ class Agent:
     def __post_init__(self):
         self.waits_s, self.premium_credits, self.limit_text = [], 0, ""
         self.step = self.timeouts = 0
-        self.sent_s = self.ended_s = None
+        self.sent_s, self.on_end = None, lambda: None
 
     def pay_premium(self, credits):
         self.premium_credits += credits
@@ -75,9 +74,9 @@ class Crowd:
         self.is_stream, self.output_max, self.tokens_per_s = is_stream, output_max, tokens_per_s
         self.random = Random(seed)
         self.now_s, self.log, self.outage = 0.0, [], (0, 0, "")
-        self.energy_uj = self.recomputed_tokens = 0
+        self.energy_uj = self.cached_tokens = self.recomputed_tokens = 0
         self.nodes, self.running = [], set()
-        self._events, self._numbers, self._queued = [], count(1), []
+        self._events, self._numbers = [], count(1)
 
     @property
     def now_ns(self):
@@ -98,38 +97,29 @@ class Crowd:
             self.later(self.random.random(), self._call, agent)
         return agents
 
-    def start_batch(self, agents, parallel=None):
-        """Starts agents as `parallel` allows, or else as the scheduler does."""
-        node, queued, active = self.node(), deque(agents), set()
-
-        def fill():
-            active.intersection_update(self.running)
-            while queued and (
-                len(active) < parallel
-                if parallel
-                else node.may_start("b", len(active), self.now_ns)
-            ):
-                queued[0].batch = "b"
-                active.update(self.start([queued.popleft()], node))
-            if queued:
-                self.later(0.25, fill)
-
-        self._queued = queued
-        fill()
+    def run_batch(self, start_jobs, is_unfinished, until_s=10**6):
+        """Calls `start_jobs` regularly for as long as there may be any."""
+        while is_unfinished() and self.now_s < until_s:
+            start_jobs()
+            self._advance(self.now_s + 0.25)
 
     def later(self, delay_s, action, *arguments):
         heappush(self._events, (self.now_s + delay_s, next(self._numbers), action, arguments))
 
     def run(self, until_s=10**6):
         """Lets time pass until the agents have ended."""
-        while (self.running or self._queued) and self.now_s < until_s:
-            epoch_s = self.now_s + EPOCH_S
+        while self.running and self.now_s < until_s:
+            self._advance(min(until_s, self.now_s + 1))
+
+    def _advance(self, until_s):
+        while self.now_s < until_s:
             is_polled = any(node.has_calls for node in self.nodes)
-            if self._events and (self._events[0][0] <= epoch_s or not is_polled):
+            next_s = min(until_s, self.now_s + EPOCH_S) if is_polled else until_s
+            if self._events and self._events[0][0] <= next_s:
                 self.now_s, _, action, arguments = heappop(self._events)
                 action(*arguments)
             else:
-                self.now_s = epoch_s
+                self.now_s = next_s
             for node in self.nodes:
                 node.run(self.now_ns)
 
@@ -198,6 +188,7 @@ class Crowd:
             self.later(0.05, self._on_error, agent, request, answer, clearance)
             return
         self.recomputed_tokens += agent.steps[agent.step - 1][0] if agent.step and not cached else 0
+        self.cached_tokens += cached
         self.cache.store(self.now_s, agent, read)
         agent.sent_s = self.now_s
         agent.waits_s.append(self.now_s - agent.since_s)
@@ -232,5 +223,5 @@ class Crowd:
 
     def _end(self, agent):
         agent.calls.close()
-        agent.ended_s = self.now_s
+        agent.on_end()
         self.running.remove(agent)

@@ -1,0 +1,112 @@
+"""Rate-limit headers, errors and clients' timeouts, as documented and as fuzzed."""
+
+import json
+from math import inf
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from multidict import CIMultiDict
+
+from maxwell.gateway.client_timeouts import header_timeout_s
+from maxwell.gateway.rate_limit_signals import error_summary, read_counts, read_error
+
+NOW_S = 1_800_000_000
+DATE = "Fri, 15 Jan 2027 08:00:00 GMT"
+
+
+def error(**fields):
+    return json.dumps({"error": fields})
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "verdict"),
+    [
+        (429, error(code="slow_down"), "limited"),
+        (429, "<html>Too Many Requests</html>", "limited"),
+        (429, error(message="Limit on requests per day (RPD). Try again in 8.64s."), "limited"),
+        (429, error(message="Rate limit exceeded: free-models-per-day"), "rejected"),
+        (429, error(code="organization_usage_limit_exceeded"), "rejected"),
+        (429, error(details={"error_code": "contract_spend_limit_reached"}), "rejected"),
+        (429, json.dumps({"message": "Too many tokens per day, please wait"}), "rejected"),
+        (429, error(message="The engine is currently overloaded"), "overloaded"),
+        (402, error(metadata={"limit_source": "openrouter_in_flight_budget"}), "overloaded"),
+        (402, error(message="Insufficient credits"), "rejected"),
+        (503, error(type="unavailable_error", message="Loading model"), "overloaded"),
+        (200, error(code=429, metadata={"error_type": "rate_limit_exceeded"}), "limited"),
+        (200, error(code="context_length_exceeded"), "rejected"),
+        (400, error(message="rate limit"), "rejected"),
+        (502, "", "failed"),
+    ],
+)
+def test_errors_are_classified(status, text, verdict):
+    assert read_error(status, {}, text, 100, NOW_S).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("headers", "text", "wait_ms"),
+    [
+        ({"retry-after": "7", "retry-after-ms": "6500"}, "", 6_500),
+        ({"Retry-After": "Fri, 15 Jan 2027 08:00:30 GMT"}, "", 30_000),
+        ({"X-RateLimit-Reset": f"{NOW_S + 9}000"}, "", 9_000),
+        ({}, "Please try again in 1m2.5s.", 62_500),
+        ({}, "Please retry after 6 seconds.", 6_000),
+        ({}, '{"retryDelay": "34s"}', 34_000),
+        ({"retry-after": "-1"}, "", 0),
+    ],
+)
+def test_wait_is_read(headers, text, wait_ms):
+    assert read_error(429, CIMultiDict(headers), text, 100, NOW_S).retry_after_ms == wait_ms
+
+
+@pytest.mark.parametrize("skew_s", [0, 3_600])
+def test_reset_time_is_read_on_the_providers_clock(skew_s):
+    values = {"limit": "50", "remaining": "0", "reset": "2027-01-15T08:01:00Z"}
+    headers = {f"anthropic-ratelimit-requests-{name}": value for name, value in values.items()}
+    (count,) = read_counts(headers | {"date": DATE}, NOW_S + skew_s)
+    assert (count.limit, count.remaining) == (50, 0)
+    assert 59_000 <= count.reset_ms <= 60_000
+
+
+def test_placeholder_counts_are_ignored():
+    headers = {"x-ratelimit-limit-tokens": "-1", "x-ratelimit-remaining-tokens": "-1"}
+    assert read_counts(headers, NOW_S) == ()
+
+
+@pytest.mark.parametrize(
+    ("headers", "timeout_s"),
+    [
+        ({"x-stainless-read-timeout": "600", "x-stainless-timeout": "NOT_GIVEN"}, 600),
+        ({"X-Stainless-Timeout": "600", "User-Agent": "claude-cli/2.1"}, 300),
+        ({"X-Server-Timeout": "30"}, 30),
+        ({"User-Agent": "google-genai-sdk/3.12 gl-python/3.11"}, inf),
+        ({"User-Agent": "Boto3/1.40"}, 60),
+        ({"x-stainless-read-timeout": "nan"}, inf),
+    ],
+)
+def test_clients_timeout_is_read(headers, timeout_s):
+    assert header_timeout_s(CIMultiDict(headers)) == timeout_s
+
+
+PIECES = ["9", "0", "9" * 20, ".", "s", "ms", "h", "T", ":", "-", "Z", "٣", "\ud800", "\x1b", DATE]
+PIECES += [
+    "9999-12-31T23:59:59",
+    "0001-01-01T00:00:00+23:59",
+    "retry after ",
+    '{"error":',
+    "[",
+    '"',
+]
+TEXT = st.lists(st.sampled_from(PIECES) | st.text(max_size=2), max_size=6).map("".join)
+NAMES = ["retry-after", "retry-after-ms", "date", "x-ratelimit-reset", "x-stainless-read-timeout"]
+NAMES += [f"x-ratelimit-{part}-tokens" for part in ("limit", "remaining", "reset")]
+
+
+@settings(max_examples=300, derandomize=True)
+@given(st.fixed_dictionaries(dict.fromkeys(NAMES, TEXT | st.just("5"))), TEXT)
+def test_any_response_is_read(headers, text):
+    answer = read_error(429, headers, text, 100, NOW_S)
+    assert 0 <= answer.retry_after_ms <= 86_400_000
+    assert all(0 <= one.remaining <= one.limit and one.reset_ms >= 0 for one in answer.counts)
+    assert error_summary(429, text).isprintable()
+    assert header_timeout_s(headers) > 0
