@@ -27,7 +27,7 @@ CALL_WINS: Final = 16
 OLDEST_DIVISOR: Final = 8
 EXPIRY_MARGIN_NS: Final = 45 * NS_PER_S
 _OWED_WINS_MAX: Final = 2 * CALL_WINS
-"""The most that a bidder owes for turns that it did not win, besides its previous call."""
+"""The most that a bidder owes for turns that it did not win, besides two of its calls."""
 _UNSERVED_NS: Final = 120 * NS_PER_S
 """After this long without a turn, a bidder may save a cache whatever it owes."""
 
@@ -154,7 +154,7 @@ class BidderTree(Generic[T]):
             assert parent is not None
             if len(parent.waiting) > 1:
                 parent.oldest_credit += wins * (1 - OLDEST_DIVISOR * (parent in self._by_age))
-                node.owed_wins = min(max(0, node.owed_wins), _OWED_WINS_MAX) + wins
+                node.owed_wins = min(max(0, node.owed_wins), _OWED_WINS_MAX + wins) + wins
             node.wins = node.prices_ppm = 0
             node.served_ns = now_ns
             parent.waiting[node] = parent.waiting.pop(node)

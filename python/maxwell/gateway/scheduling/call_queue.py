@@ -94,7 +94,7 @@ class CallQueue:
         while self._backing_off and self._backing_off[0][0] <= now_ns:
             due_ns, _, call = heappop(self._backing_off)
             if call in self.calls and call.not_before_ns == due_ns:
-                self._winners[call] = None  # It has had a turn, which the provider declined.
+                self.add(call, now_ns, has_won=call.has_won)
         return next(iter(self._winners), None)
 
     def auction(

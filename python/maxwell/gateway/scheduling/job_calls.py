@@ -127,7 +127,6 @@ class JobCalls:
         )
         self.overdue.append((call.request, clearance))
         if call.demand.may_wait:
-            call.has_won |= call not in limit.queue.bidders
             self._keep_place(call, now_ns)
         else:
             limit.queue.remove_bid(call)
@@ -177,7 +176,7 @@ class JobCalls:
     def on_settled(
         self, number: int, record: CallRecord, answer: Answer | None, now_ns: int
     ) -> None:
-        """Ends a call. If the provider has declined it, the retry keeps its turn."""
+        """Ends a call. If the provider has declined it, the retry keeps any turn that it won."""
         if (call := self._calls.pop(number, None)) is None:
             return
         call.limit.on_ended(call, record, answer, now_ns)
@@ -186,6 +185,7 @@ class JobCalls:
         if self._scheduler.power is not None:
             self._scheduler.power.on_ended(call, record.used.energy_uj)
         if record.is_deferred:
+            call.has_won = bool(call.charged)  # A call that met no queue has yet to bid.
             self._keep_place(call, now_ns)
 
     def wait(self, now_ns: int) -> CallWait | None:
