@@ -33,6 +33,8 @@ COUNTS = (
     "warnings",
     "results",
     "calls",
+    "retries",
+    "capacity",
     "windows",
     "info",
     "lost",

@@ -17,10 +17,13 @@ if TYPE_CHECKING:
 
 
 def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:
-    """Returns the status of a batch with the usage of `jobs` added."""
+    """Returns the status of a batch with the usage and the held calls of `jobs` added."""
     parts = [batch, *jobs]
+    waits = [part.call_wait for part in parts if part.call_wait is not None]
+    oldest = max(waits, key=lambda wait: wait.waited_ms, default=None)
     return replace(
         batch,
+        call_wait=oldest and replace(oldest, calls=sum(wait.calls for wait in waits)),
         energy_uj=sum(part.energy_uj for part in parts),
         used_uj=sum(part.used_uj for part in parts),
         paid_credits=sum(part.paid_credits for part in parts),

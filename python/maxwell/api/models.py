@@ -24,6 +24,7 @@ from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.states import Outcome, ProcessState
 
 API: Final = "/v1"
@@ -162,6 +163,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The part of `paid_credits` that paid for memory."""
     models: tuple[ModelBill, ...] = ()
     """Usage and cost of the process's model API calls, across restarts."""
+    call_wait: CallWait | None = None
+    """The model calls that a rate limit or the cap on model power is holding, if any."""
     spend_max_microusd: int | None = None
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
@@ -417,6 +420,8 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """How often Linux has ejected the kernel scheduler since the daemon started."""
     gpus: tuple[Gpu, ...] = ()
     gateway: GatewayLoad = GatewayLoad()
+    rate_limits: tuple[RateLimit, ...] = ()
+    """The limits that hold model calls, or did in the last five minutes."""
 
     @property
     def usable_gpus(self) -> int:

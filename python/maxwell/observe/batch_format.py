@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
+from maxwell.observe.status_text import model_error_suffix
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
         Column(title="age", cells=[seconds(b.age_ms / 1_000) for b in batches], rank=3),
         Column(title="energy", cells=[joules(b.energy_uj) for b in batches], rank=1),
         *cost_columns(batches),
+        *wait_columns(batches),
     ]
     return plain_lines(columns, width)
 
@@ -38,6 +40,13 @@ def cost_columns(processes: Sequence[Process]) -> list[Column]:
     costs = [sum(model.cost_microusd for model in process.models) for process in processes]
     cells = [format_cost(cost) if cost else "–" for cost in costs]
     return [Column(title="cost", cells=cells, rank=0)] if any(costs) else []
+
+
+def wait_columns(processes: Sequence[Process]) -> list[Column]:
+    """Returns a column with the age of the oldest held model call, or none if no call is held."""
+    waits = [process.call_wait for process in processes]
+    cells = ["–" if wait is None else seconds(wait.waited_ms / 1_000) for wait in waits]
+    return [Column(title="call wait", cells=cells, rank=1)] if any(waits) else []
 
 
 def batch_summary(status: Process) -> str:
@@ -50,7 +59,9 @@ def batch_summary(status: Process) -> str:
     if progress.failed:
         more = ",…" if progress.failed > len(progress.failed_indexes) else ""
         text += f"; failed indexes: {_ranges(progress.failed_indexes)}{more}"
-    return f"{text} ({status.reason})" if status.reason else text
+    if status.reason:
+        text += f" ({status.reason})"
+    return text + model_error_suffix(status)
 
 
 def _ranges(numbers: Sequence[int]) -> str:

@@ -48,7 +48,8 @@ class CallSpan(NamedTuple):
 def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
     """Returns the span of a settled or refused call, which was recorded at `now_unix_ns`.
 
-    The reason for a refusal is left out, because it can quote the request.
+    The reason for a refusal and the text of an error are left out, because they can quote the
+    request.
     """
     call, model = step.call, step.call.model[:NAME_LENGTH_MAX]
     is_settled = step.step == "settled"
@@ -72,6 +73,12 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
         "maxwell.cost_microusd": step.amount.cost_microusd if is_settled else 0,
         "maxwell.energy_uj": step.amount.energy_uj if is_settled else 0,
         "maxwell.delay_ns": call.delay_ns,
+        "maxwell.delayed_by": call.delayed_by or None,
+        "maxwell.retries": call.retries or None,
+        "maxwell.price_ppm": call.price_ppm or None,
+        "maxwell.premium_credits": call.premium_credits or None,
+        "maxwell.recomputed_tokens": call.recomputed_tokens or None,
+        "maxwell.recomputed_microusd": call.recomputed_microusd or None,
         "maxwell.tools": tuple(name[:NAME_LENGTH_MAX] for name in call.tools) or None,
         "maxwell.novelty_bits": call.novelty_bits,
         "maxwell.loop_steps": None if call.loop is None else call.loop.steps,
@@ -95,6 +102,8 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
 def _error_type(step: CallStep) -> str | None:
     call = step.call
     if step.step == "refused":
+        if call.is_deferred:
+            return "rate_limited"
         return "refused" if call.reason else "out_of_funds"
     if not call.failed:
         return None

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.number_format import format_elapsed, seconds
+from maxwell.observe.number_format import format_elapsed, joules, price, seconds
+from maxwell.observe.rate_limit_format import delay_cause, lost_cache_text, retries_text
 from maxwell.units import NS_PER_S, format_cost
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ def label(text: str) -> str:
     >>> label("a\x1b[2J\n")
     'a\\x1b[2J\\n'
     """
-    text = text if text.isprintable() else repr(text)[1:-1]
+    text = _escaped(text)
     return text if len(text) <= LABEL_WIDTH_MAX else f"{text[: LABEL_WIDTH_MAX - 1]}…"
 
 
@@ -65,17 +66,29 @@ def _span(ns: int) -> str:
 
 
 def _notes(call: ModelCall) -> list[str]:
-    reason = call.reason if call.reason.isprintable() else repr(call.reason)[1:-1]
+    failure = f"HTTP {call.error or call.status}" if call.status >= 400 else call.error
+    refusal = "told to retry (HTTP 429)" if call.is_deferred else "refused"
     notes = (
-        (call.refused, f"refused: {reason or 'out of funds'}"),
-        (call.failed, f"failed (HTTP {call.status})" if call.status >= 400 else "failed"),
+        (call.refused, f"{refusal}: {call.reason or 'out of funds'}"),
+        (call.failed, f"failed ({failure})" if failure else "failed"),
+        (call.delayed_by and not call.refused, f"waited for {delay_cause(call.delayed_by)}"),
+        (call.retries, retries_text(call.retries)),
+        (
+            call.premium_credits,
+            f"premium {joules(call.premium_credits)} at price {price(call.price_ppm)}",
+        ),
+        (call.recomputed_tokens, lost_cache_text(call.recomputed_tokens, call.recomputed_microusd)),
         (call.unfinished, "unfinished: the cost is its reservation"),
         (call.estimated, "estimated"),
         (not (call.counted or call.estimated or call.unfinished), "charged its reservation"),
         (call.truncated, "shortened"),
         (call.looping, "loop"),
     )
-    return [text for applies, text in notes if applies]
+    return [_escaped(text) for applies, text in notes if applies]
+
+
+def _escaped(text: str) -> str:
+    return text if text.isprintable() else repr(text)[1:-1]
 
 
 class CallTable:

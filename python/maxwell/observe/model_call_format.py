@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.observe.rate_limit_format import delay_parts
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import (
     ESTIMATE_SOURCE,
@@ -24,7 +25,7 @@ from maxwell.records.model_bill import (
     total,
 )
 from maxwell.records.overruns import overrun_of, overrun_text
-from maxwell.units import format_cost, format_count, format_duration, format_energy
+from maxwell.units import format_cost, format_count, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -135,9 +136,7 @@ def _line(bill: ModelBill) -> str:
     if bill.estimated:
         estimate = format_cost(bill.estimated_microusd)
         parts.append(f"{bill.estimated:,} cancelled, charged an estimate ({estimate})")
-    if bill.delayed:
-        waited = format_duration(bill.delay_ns)
-        parts.append(f"{bill.delayed:,} delayed by the limit ({waited} in total)")
+    parts += delay_parts(bill)
     if bill.truncated:
         noun = "response" if bill.truncated == 1 else "responses"
         parts.append(f"{bill.truncated:,} {noun} truncated by the limit")
@@ -145,6 +144,8 @@ def _line(bill: ModelBill) -> str:
         parts.append(f"{bill.failed:,} failed")
     if bill.refused:
         parts.append(f"{bill.refused:,} refused{f' ({bill.refusal})' if bill.refusal else ''}")
+    if bill.error:
+        parts.append(f"last error: {bill.error}")
     return f"{bill.model}: {'; '.join(parts)}"
 
 

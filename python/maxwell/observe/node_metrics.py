@@ -14,12 +14,13 @@ if TYPE_CHECKING:
     from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
     from maxwell.api.models import Process
     from maxwell.records.gateway_load import GatewayLoad
+    from maxwell.records.rate_limits import RateLimit
     from maxwell.util.prometheus import Kind
 
 T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))
 """Histogram bucket bounds for commit latency, from 1 ms to 4 s."""
-COMMAND_LABEL_LENGTH_MAX: Final = 200
+LABEL_LENGTH_MAX: Final = 200
 
 
 def _micro(value: int) -> str:
@@ -100,6 +101,26 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
         "Cost of a job's model API calls in US dollars",
         lambda p: _micro(sum(model.cost_microusd for model in p.models)),
     ),
+    "model_delay_seconds_total": (
+        "counter",
+        "Time for which a job's model API calls waited for funds or a rate limit",
+        lambda p: f"{sum(model.delay_ns for model in p.models) / 1e9:.3f}",
+    ),
+    "model_retries_total": (
+        "counter",
+        "Requests of a job that a provider declined and the gateway sent again",
+        lambda p: str(sum(model.retries for model in p.models)),
+    ),
+    "model_premium_credits_total": (
+        "counter",
+        "Credits that a job paid for the turns of its model API calls",
+        lambda p: str(sum(model.premium_credits for model in p.models)),
+    ),
+    "model_recomputed_dollars_total": (
+        "counter",
+        "Cost of the prompt caches that were lost while a job's calls waited",
+        lambda p: _micro(sum(model.recomputed_microusd for model in p.models)),
+    ),
     "information_bytes": (
         "gauge",
         "Verified information that a process has produced, at 8 bits per byte",
@@ -107,6 +128,33 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
     ),
     "memory_bytes": ("gauge", "Process memory usage", lambda p: str(p.memory_bytes)),
 }
+_RATE_LIMIT: Final[Mapping[str, tuple[Kind, str, Callable[[Sequence[RateLimit]], str]]]] = {
+    "capacity": (
+        "gauge",
+        "Size of a limit per minute, in slots, or in watts; 0 if it is unknown",
+        lambda same: (
+            _milli(same[0].capacity)
+            if same[0].binding == "power"
+            else str(sum(limit.capacity for limit in same))
+        ),
+    ),
+    "waiting_calls": (
+        "gauge",
+        "Number of model calls that a limit is holding",
+        lambda same: str(sum(limit.waiting_calls for limit in same)),
+    ),
+    "wait_seconds": (
+        "gauge",
+        "Age of the oldest model call that a limit is holding",
+        lambda same: _milli(max(limit.longest_wait_ms for limit in same)),
+    ),
+    "price_ratio": (
+        "gauge",
+        "Price of the latest turn at a limit, in credits per microjoule",
+        lambda same: _micro(max(limit.price_ppm for limit in same)),
+    ),
+}
+"""Each value covers the limits that have the same labels, such as those of two keys."""
 
 
 def metrics_text(snapshot: MetricsSnapshot) -> str:
@@ -116,6 +164,7 @@ def metrics_text(snapshot: MetricsSnapshot) -> str:
         *_credit_metrics(snapshot),
         *_process_metrics(snapshot),
         *_gateway_metrics(snapshot.node.gateway),
+        *_rate_limit_metrics(snapshot.node.rate_limits),
         *_store_metrics(snapshot.commits),
     ]
     return "\n".join(lines) + "\n"
@@ -277,7 +326,7 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
                 "process": unqualified_name(process.name),
                 "account": process.account,
                 "holder": process.holder,
-                "command": process.what[:COMMAND_LABEL_LENGTH_MAX],
+                "command": process.what[:LABEL_LENGTH_MAX],
             },
         ),
         *_table(
@@ -314,6 +363,23 @@ def _gateway_metrics(load: GatewayLoad) -> list[str]:
         for name, (text, value) in gauges.items()
         for line in _single_metric(f"gateway_{name}", "gauge", text, value)
     ]
+
+
+def _rate_limit_metrics(limits: Sequence[RateLimit]) -> list[str]:
+    groups: dict[tuple[str, ...], list[RateLimit]] = {}
+    for limit in limits:
+        groups.setdefault(tuple(_limit_labels(limit).values()), []).append(limit)
+    rows: list[Sequence[RateLimit]] = [*groups.values()]
+    return _table("rate_limit", rows, _RATE_LIMIT, lambda same: _limit_labels(same[0]))
+
+
+def _limit_labels(limit: RateLimit) -> dict[str, str]:
+    return {
+        "provider": limit.provider,
+        "model": "".join(filter(str.isprintable, limit.model[:LABEL_LENGTH_MAX])),
+        "limit": limit.binding,
+        "source": limit.source,
+    }
 
 
 def _store_metrics(commits: CommitMetrics) -> list[str]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
-from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns
+from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, price, seconds, share, watts
-from maxwell.observe.status_text import exit_text, outcome_label, state_label
+from maxwell.observe.rate_limit_format import delay_parts, wait_lines
+from maxwell.observe.status_text import active_label, exit_text, model_error_suffix, outcome_label
+from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_daily_cost
 
 if TYPE_CHECKING:
@@ -36,6 +38,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(title="age", cells=[seconds(p.age_ms / 1_000) for p in processes], rank=2),
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
         *cost_columns(processes),
+        *wait_columns(processes),
         Column(
             title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
         ),
@@ -119,8 +122,15 @@ def exit_status_text(process: Process) -> str:
     if process.batch:
         return batch_summary(process)
     if process.outcome is None:
-        return f"{process.name} {state_label(process.state, paused=process.paused)}"
-    return f"{process.name} {exit_text(process, after=seconds(process.age_ms / 1_000))}"
+        return f"{process.name} {active_label(process)}"
+    text = exit_text(process, after=seconds(process.age_ms / 1_000))
+    return f"{process.name} {text}{model_error_suffix(process)}"
+
+
+def explain_batch(batch: Process) -> str:
+    """Describes a batch's progress, its bill and the waits of its model calls."""
+    bill = "; ".join([bill_text(batch), *delay_parts(total(batch.models))])
+    return "\n".join([batch_summary(batch), bill, *wait_lines(batch.call_wait), ""])
 
 
 def bill_text(process: Process) -> str:
@@ -153,7 +163,7 @@ def state(process: Process) -> str:
         return _ON_DISK_LABELS[process.vm_state]
     if process.awaits_gpus and not process.paused:
         return "waiting for GPUs"
-    return outcome_label(process) or state_label(process.state, paused=process.paused)
+    return outcome_label(process) or active_label(process)
 
 
 def time_to_bankruptcy(process: Process) -> str:

@@ -8,10 +8,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
+from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
+from maxwell.records.model_bill import total
+from maxwell.records.rate_limits import limit_text
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.api.models import Process
+    from maxwell.records.rate_limits import RateLimit
 
 NOTICE_AGE_MS: Final = 1_000
 """Any job may wait this long to start."""
@@ -52,22 +57,51 @@ def state_label(state: str, *, paused: bool = False) -> str:
     return "paused" if paused and state in {"broke", "pending"} else LABELS.get(state, state)
 
 
+def active_label(process: Process) -> str:
+    """Returns the label for the state of a process that has not exited."""
+    if process.call_wait is not None and process.state == "blocked" and not process.paused:
+        return "waiting"
+    return state_label(process.state, paused=process.paused)
+
+
 def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
     names: dict[str, list[str]] = {}
     batches: list[tuple[str, str]] = []
+    limits: dict[str, RateLimit] = {}
     for job in processes:
-        is_shown = job.outcome or job.paused or job.paused_by_user or job.awaits_gpus
-        if job.reason and not is_shown and job.age_ms >= NOTICE_AGE_MS:
-            names.setdefault(job.reason, []).append(job.name)
-            if job.batch:
-                batches.append((job.reason, job.name))
+        if job.outcome or job.paused or job.paused_by_user or job.awaits_gpus:
+            continue
+        reasons = {job.reason: job.age_ms} if job.reason else {}
+        if (wait := job.call_wait) is not None:
+            limit = wait.limit
+            reason = f"waiting for {limit_text(limit.binding, limit.provider, limit.model)}"
+            reasons[reason], limits[reason] = limit.longest_wait_ms, limit
+        for reason, waited_ms in reasons.items():
+            if waited_ms >= NOTICE_AGE_MS:
+                names.setdefault(reason, []).append(job.name)
+                if job.batch:
+                    batches.append((reason, job.name))
     for reason, batch in batches:  # A batch stands for its jobs.
         names[reason] = [name for name in names[reason] if name.rpartition("-")[0] != batch]
-    return {
-        reason: f"{first} and {len(rest):,} more are {reason}" if rest else f"{first} is {reason}"
-        for reason, (first, *rest) in names.items()
-    }
+    notices: dict[str, str] = {}
+    for reason, (first, *rest) in names.items():
+        text = reason
+        if (limit := limits.get(reason)) is not None:
+            text = f"waiting for {sized_limit_text(limit)}: {queue_text(limit)}"
+        notices[reason] = (
+            f"{first} and {len(rest):,} more are {text}" if rest else f"{first} is {text}"
+        )
+    return notices
+
+
+def model_error_suffix(process: Process) -> str:
+    """Returns a clause with the last error of a failed job's or batch's model calls, if any."""
+    has_failed = process.outcome != "finished" or process.exit_code
+    if process.batch:
+        has_failed = process.batch.failed
+    error = total(process.models).error if has_failed else ""
+    return error and f"; last model error: {error}"
 
 
 def outcome_label(process: ExitInfo) -> str:

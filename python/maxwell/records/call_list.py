@@ -39,6 +39,17 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     energy_uj: int = 0
     delay_ns: int = 0
     """How long the call waited for funds or a rate limit."""
+    delayed_by: str = ""
+    """The kind of limit for which it waited last; empty if it waited only for funds."""
+    retries: int = 0
+    """How often the gateway sent the request again after the provider had declined it."""
+    price_ppm: int = 0
+    """The price at which the call won its turn; 0 if it paid no premium."""
+    premium_credits: int = 0
+    recomputed_tokens: int = 0
+    """Input whose prompt cache was lost while the call waited."""
+    recomputed_microusd: int = 0
+    """The part of `cost_microusd` that this added."""
     duration_ns: int = 0
     """The time from the request to the end of the response, including the delay."""
     conversation: int = 0
@@ -56,7 +67,11 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     truncated: bool = False
     """Whether the gateway shortened the response to stay within a limit."""
     failed: bool = False
+    error: str = ""
+    """The provider's status and error code, or why the call did not reach it."""
     refused: bool = False
+    is_deferred: bool = False
+    """Whether the call was refused with HTTP 429, because it could not wait any longer."""
     reason: str = ""
     """Why the gateway refused the call, unless the cause was a lack of funds."""
     unfinished: bool = False
@@ -80,6 +95,8 @@ def call_of_event(fields: Mapping[str, object]) -> ModelCall:
     known |= {"looping": "loop" in known, "unfinished": step == "reserved"}
     if step == "refused":  # The event states what the call would have needed.
         known |= {"refused": True, "cost_microusd": 0, "energy_uj": 0}
+        if known.get("is_deferred"):  # Without a reason, a refusal is one for lack of funds.
+            known["reason"] = known.get("error", "")
     return msgspec.convert(known, ModelCall, strict=False)
 
 
@@ -102,7 +119,8 @@ class CallMerger:
                 yield self._unfinished.pop(next(iter(self._unfinished)))
         else:
             self._unfinished.pop(call.number, None)
-            yield call
+            if call.refused or not call.is_deferred:  # Otherwise, the gateway sends it again.
+                yield call
 
     def finish(self) -> list[ModelCall]:
         """Removes and returns the calls that have not been settled."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import reduce
 from operator import add, attrgetter
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
@@ -33,6 +34,8 @@ _LABEL_SEPARATOR: Final = "; "
 _LABEL_LENGTH_MAX: Final = 120
 _LABELS_MAX: Final = 8
 """Limit on the labels of a `cost_source`, which quote names that a job or a provider chooses."""
+_ERROR_CODE: Final = re.compile(r"(?:[0-9]{3}(?: |$))?(?:[A-Za-z][\w.-]{0,63}(?:: |$))?", re.ASCII)
+_LAST_ERROR: Final = "; the provider's last error was "
 
 
 def is_local_server(energy_source: str) -> bool:
@@ -70,6 +73,16 @@ def omitted_costs(cost_source: str) -> list[str]:
     """Returns the costs that a bill with this `cost_source` leaves out."""
     labels = cost_labels(cost_source)
     return [label.removeprefix(_OMISSION) for label in labels if label.startswith(_OMISSION)]
+
+
+def _error_code(error: str) -> str:
+    """Returns the status and the code that begin a provider's error.
+
+    >>> _error_code("400 invalid_prompt: cannot parse 'hi'"), _error_code("500 cannot parse 'hi'")
+    ('400 invalid_prompt', '500')
+    """
+    found = _ERROR_CODE.match(error)
+    return "" if found is None else found[0].rstrip(": ")
 
 
 class Loop(msgspec.Struct, frozen=True, kw_only=True):
@@ -149,6 +162,16 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     traceparent: str = ""
     """The request's W3C trace context, if it is valid. It is exported, but not logged."""
 
+    @property
+    def stored_error(self) -> str:
+        """`error` without the provider's message, which can quote a prompt or a reply."""
+        if not self.error:
+            return ""
+        if self.status and not self.refused:
+            return _error_code(self.error) or "the response failed"
+        text, _, last = self.error.partition(_LAST_ERROR)
+        return f"{text}{_LAST_ERROR}{code}" if (code := _error_code(last)) else text
+
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
 
@@ -196,7 +219,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         premium_credits: what the calls paid for their turns in the auction.
         recomputed_tokens: input whose prompt cache was lost while a call waited.
         recomputed_microusd: the part of `cost_microusd` that this added.
-        error: the latest error of a provider or a rate limit that a client received.
+        error: the latest error that a client received; of a provider's, the status and code.
         estimated: number of cancelled calls, whose output tokens are an estimate.
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
@@ -309,7 +332,7 @@ class Bill:
                 premium_credits=call.premium_credits,
                 recomputed_tokens=call.recomputed_tokens,
                 recomputed_microusd=call.recomputed_microusd,
-                error=call.error,
+                error=call.stored_error,
             )
         )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -10,14 +10,19 @@ LimitKind: TypeAlias = Literal[
     "requests", "tokens", "input_tokens", "output_tokens", "slots", "overload", "power"
 ]
 """What a call can wait for. `overload` is a provider that is overloaded or down."""
+_MODEL_LENGTH_MAX: Final = 100
 
 
 def limit_text(kind: str, provider: str, model: str) -> str:
-    """Names a limit.
+    """Names a limit. The model's name, which a job chooses, is escaped and shortened.
 
     >>> limit_text("input_tokens", "anthropic", "claude-sonnet-4-6")
     "anthropic's limit on input tokens for claude-sonnet-4-6"
     """
+    if len(model) > _MODEL_LENGTH_MAX:
+        model = f"{model[: _MODEL_LENGTH_MAX - 1]}…"
+    if not model.isprintable():
+        model = repr(model)[1:-1]
     if kind == "power":
         return "the cap on model power"
     if kind == "overload":

@@ -49,9 +49,9 @@ def command(
     """List the model calls of a process.
 
     Shows each call's start time, model, the tools that its response called, its input and output
-    tokens, its cost, how long it waited for funds (delay), its duration, and the information that
-    its request added to the conversation (novelty). Calls are listed in the order in which they
-    ended. Prompts, replies and tool arguments are not stored.
+    tokens, its cost, how long it waited for funds or a rate limit (delay), its duration, and the
+    information that its request added to the conversation (novelty). Calls are listed in the order
+    in which they ended. Prompts, replies and tool arguments are not stored.
 
     A node retains at least the last 8,000 or so calls of each of a job's last 17 attempts.
     """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 from msgspec.structs import asdict
@@ -12,11 +12,15 @@ from maxwell.api.missing_nodes import describe_missing, join_names
 from maxwell.cli.cluster_status import read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
+from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
 from maxwell.units import PPM, format_energy, format_power
 
 if TYPE_CHECKING:
     from maxwell.records.gateway_load import GatewayLoad
     from maxwell.records.heat_view import HeatView
+
+_LIMITS_MAX: Final = 10
+"""The rate limits to show, which are those with the most waiting calls."""
 
 
 def _describe_heat(heat: HeatView) -> str:
@@ -73,6 +77,8 @@ def command(*, json: bool, node: str | None) -> int:
     }
     if status.gateway.workers:
         rows["gateway"] = _describe_gateway(status.gateway)
+    for number, limit in enumerate(status.rate_limits[:_LIMITS_MAX]):
+        rows[f"limit {number}"] = f"{sized_limit_text(limit)}: {queue_text(limit)}"
     if status.heat is not None:
         rows["heat"] = _describe_heat(status.heat)
     for number, card in enumerate(status.gpus):

@@ -101,10 +101,9 @@ class LocalHandlers(Handlers):
     async def why(self, request: Request) -> Response:
         """Explains a local process's state, its moves, and why it has not left this node."""
         if (batch := await self._spread_batch(request)) is not None:
-            from maxwell.observe.process_list_format import bill_text, exit_status_text
+            from maxwell.observe.process_list_format import explain_batch
 
-            text = f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
-            return Response(text, media_type="text/plain")
+            return Response(explain_batch(batch), media_type="text/plain")
         response = await super().why(request)
         if REQUEST_GRANT.get():
             return response

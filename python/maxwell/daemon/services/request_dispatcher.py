@@ -574,11 +574,11 @@ class RequestDispatcher:
 
     def _explain(self, name: str, *, bill: bool) -> str:
         if (batch := self._find_batch(name)) is not None:
-            from maxwell.observe.process_list_format import bill_text, exit_status_text
+            from maxwell.observe.process_list_format import explain_batch
 
             waiting = self.batches.waiting_job(name)
             why = "" if waiting is None else explain_process(self._engine.refresh(waiting))
-            return f"{exit_status_text(batch)}\n{bill_text(batch)}\n{why}"
+            return explain_batch(batch) + why
         entry = self._engine.processes.by_name.get(name)
         exited = self._exited.find(name)
         if bill and exited is not None:
@@ -768,6 +768,7 @@ class RequestDispatcher:
             scheduler_ejection=engine.cell_pool.ejection_reason,
             scheduler_ejections=engine.cell_pool.ejection_count,
             gateway=GatewayLoad() if calls is None else calls.gateway_process.workers.load(),
+            rate_limits=() if calls is None else tuple(calls.rate_limits()),
             gpus=tuple(
                 api.Gpu(uuid=card.uuid, name=card.name, state=state, reason=reason)
                 for card, state, reason in (() if engine.gpus is None else engine.gpus.states())

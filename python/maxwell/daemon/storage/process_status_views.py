@@ -19,7 +19,7 @@ from maxwell.api.models import Process, PublishedPort
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
-from maxwell.observe.status_text import state_label
+from maxwell.observe.status_text import active_label
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.rent import rent_per_second
 from maxwell.units import PPM, format_bytes
@@ -115,6 +115,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         fleet_warnings=entry.fleet_warnings,
         directory_id=config.directory_id,
     )
+    if entry.call_wait and entry.calls is not None and entry.exit_status is None:
+        status = replace(status, call_wait=entry.calls.wait)
     if config.gpus:
         is_queued = entry.gpu_wait and entry.exit_status is None and not entry.awaits_resume
         status = replace(status, gpus_awaited=config.gpus if is_queued else 0, gpus=entry.gpus)
@@ -198,11 +200,11 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
 def _active_text(entry: ProcessEntry) -> str:
     from maxwell.observe.explain_linux_process import describe_model_calls, gpu_lines
     from maxwell.observe.number_format import joules, price, seconds
+    from maxwell.observe.rate_limit_format import wait_lines
 
     process = process_status(entry)
     lines = [
-        f"{process.name} is {state_label(process.state, paused=process.paused)} "
-        f"(submitted {process.age_ms / 1e3:,.1f} s ago)",
+        f"{process.name} is {active_label(process)} (submitted {process.age_ms / 1e3:,.1f} s ago)",
         f"It has used {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and earned "
         f"{joules(process.earned_credits)}. Its balance is {joules(process.balance_credits)}.",
         *(f"{line}." for line in gpu_lines(process.gpu, process.energy_uj)),
@@ -254,6 +256,7 @@ def _active_text(entry: ProcessEntry) -> str:
         lines.append(
             f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."
         )
+    lines += wait_lines(process.call_wait)
     if entry.gpus:
         lines.append(f"It holds {', '.join(entry.gpus)}.")
     if entry.thermal_quota_ppm < PPM and entry.config.bid_ppm is None:

@@ -15,6 +15,7 @@ from maxwell.engine.drivers.process.aws_credentials import (
     unrouted_credentials,
 )
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
+from maxwell.engine.drivers.process.model_call_monitor import WaitMonitor
 from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
 from maxwell.engine.drivers.process.model_call_tracing import CallTracing
 from maxwell.errors import InternalError
@@ -82,6 +83,7 @@ class GatewayManager(Subsystem):
         terms = AuctionTerms(node.temperature_log2, node.reserve_ppm, seed)
         self.scheduler = CallScheduler(RateScheduler(terms, node.model_power_mw), process.clock)
         self.tracing = CallTracing(engine.clock.source, engine.warn)
+        self._wait_monitor = WaitMonitor(self.journal)
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
         """The commands that use the gateway, by their number in it."""
         self._callers: dict[str, Mapping[str, str]] = {}
@@ -154,6 +156,8 @@ class GatewayManager(Subsystem):
         self.retry()
         if self.mode == "node":  # A run reports once, at its end.
             self.tracing.report(self.now_ns)
+        elif self.scheduler.rates.has_calls:  # A node's clients report waits themselves.
+            self._wait_monitor.check((entry for entry, _ in self._open.values()), self.now_ns)
 
     def retry(self) -> None:
         """Lets the calls go whose funds are free and whose reservations can be committed."""

@@ -1,16 +1,18 @@
-"""Warns, while a command runs, about its loops, its spending and its refused model calls."""
+"""Warns, while a command runs, about its loops, its spending and its held or refused calls."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.loop_format import loop_text, shown_name
+from maxwell.observe.rate_limit_format import sized_limit_text
 from maxwell.records.model_bill import OLD_PRICES_LABEL, cost_labels, total
-from maxwell.units import format_cost, format_energy
+from maxwell.units import NS_PER_S, format_cost, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.model_bill import CallRecord, Loop, ModelBill
 
@@ -18,6 +20,7 @@ WARNING_PERCENT: Final = 80
 WARNINGS_MAX: Final = 5
 """Limit on the warnings of each kind, because the job chooses its tools and models."""
 REASON_LENGTH_MAX: Final = 400
+LONG_WAIT_S: Final = 10
 
 
 class CallMonitor:
@@ -111,6 +114,34 @@ class CallMonitor:
         if limit_uj and (used_uj := self._entry.usage.used_uj) * 100 >= limit_uj * WARNING_PERCENT:
             text = f"it has used {format_energy(used_uj)}, {used_uj * 100 // limit_uj} % of"
             self.warn("energy", None, f"{text} {name} {format_energy(limit_uj)}")
+
+
+class WaitMonitor:
+    """Says once per limit that it holds a run's calls, so that the run does not look hung.
+
+    The warning is not added to a command's, because its bill reports the waits.
+    """
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._reported: set[tuple[str, str]] = set()
+        self._check_at_ns = 0
+
+    def check(self, entries: Iterable[ProcessEntry], now_ns: int) -> None:
+        """Looks for calls that have waited for long, at most once a second."""
+        if now_ns < self._check_at_ns:
+            return
+        self._check_at_ns = now_ns + NS_PER_S
+        for entry in entries:
+            wait = entry.calls.wait if entry.call_wait and entry.calls is not None else None
+            if wait is None or wait.waited_ms < LONG_WAIT_S * 1_000:
+                continue
+            key = wait.limit.provider, wait.limit.model
+            if key not in self._reported and len(self._reported) < WARNINGS_MAX:
+                self._reported.add(key)
+                limit = sized_limit_text(wait.limit)
+                text = f"a model call has waited {wait.waited_ms // 1_000} s for {limit}"
+                self._journal.warn_about(now_ns, entry.name, f"{text}; see --model-wait-max")
 
 
 def success_warning(models: Iterable[ModelBill]) -> str | None:

@@ -1,0 +1,128 @@
+"""Describes held calls in lists, bills, spans and metrics."""
+
+import pytest
+from msgspec.structs import replace
+
+from maxwell.api.batch_totals import with_batch_totals
+from maxwell.api.models import BatchProgress, Process
+from maxwell.observe.call_spans import Caller, call_span
+from maxwell.observe.call_table import call_cells
+from maxwell.observe.node_metrics import _rate_limit_metrics
+from maxwell.observe.process_list_format import exit_status_text, explain_batch, process_lines
+from maxwell.observe.status_text import wait_notices
+from maxwell.records.call_list import CallMerger, ModelCall, call_of_event
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
+from maxwell.records.rate_limits import CallWait, RateLimit
+
+LIMIT = RateLimit(
+    provider="openai",
+    model="m\x1b[2J\n",
+    binding="tokens",
+    capacity=30_000,
+    source="headers",
+    waiting_calls=3,
+    longest_wait_ms=4_000,
+    price_ppm=2_000_000,
+)
+NAMED = r"openai's limit on tokens for m\x1b[2J\n (30,000 per minute, from its headers)"
+JOB = Process(
+    name="eval-1",
+    pid=1,
+    account="default",
+    state="blocked",
+    kind="command",
+    what="agent",
+    submitted_at="",
+    age_ms=9_000,
+    balance_credits=0,
+    paid_credits=0,
+    earned_credits=0,
+    energy_uj=0,
+    power_mw=0,
+    bid_ppm=0,
+    price_ppm=0,
+    memory_bytes=0,
+)
+PROGRESS = BatchProgress(
+    count=3, parallel=3, queued=0, active=2, succeeded=0, failed=1, cancelled=0, failed_indexes=(3,)
+)
+BATCH = replace(JOB, name="eval", batch=PROGRESS)
+
+
+def waiting(name, waited_ms, limit=LIMIT):
+    wait = CallWait(calls=1, waited_ms=waited_ms, bid_ppm=1_000_000, limit=limit)
+    return replace(JOB, name=name, call_wait=wait)
+
+
+def test_batch_stands_for_its_waiting_jobs():
+    listed = with_batch_totals([BATCH, waiting("eval-1", 2_000), waiting("eval-2", 4_000)])
+    (notice,) = wait_notices(listed).values()
+    assert notice == f"eval is waiting for {NAMED}: 3 calls queued for up to 4.0 s, price 2.000"
+    text = explain_batch(listed[0])
+    assert f"2 model calls are waiting. The oldest has waited 4.0 s for {NAMED}." in text
+
+
+def test_short_waits_give_no_notice_and_no_wait_gives_no_column():
+    assert wait_notices([waiting("a", 50, replace(LIMIT, longest_wait_ms=50))]) == {}
+    assert "call wait" not in process_lines([JOB], None)[0]
+    assert "call wait" in process_lines([waiting("a", 50)], None)[0]
+
+
+def test_only_failures_are_reported_with_the_last_error():
+    models = (ModelBill(provider="openai", model="m", error="429 insufficient_quota"),)
+    ended = replace(JOB, outcome="finished", exit_code=0, models=models)
+    assert "429" not in exit_status_text(ended)
+    for failed in (replace(ended, exit_code=1), replace(BATCH, models=models)):
+        assert exit_status_text(failed).endswith("; last model error: 429 insufficient_quota")
+
+
+@pytest.mark.parametrize(
+    ("fields", "stored"),
+    [
+        ({"status": 400, "error": "400 invalid_prompt: my secret"}, "400 invalid_prompt"),
+        ({"status": 500, "error": "500 cannot parse: my secret"}, "500"),
+        ({"status": 200, "error": "cannot parse my secret"}, "the response failed"),
+        ({"error": "127.0.0.1:9: connection refused"}, "127.0.0.1:9: connection refused"),
+        (
+            {"refused": True, "error": "waited; the provider's last error was 503 busy: my secret"},
+            "waited; the provider's last error was 503 busy",
+        ),
+    ],
+)
+def test_providers_message_is_not_stored(fields, stored):
+    assert CallRecord(provider="openai", model="m", **fields).stored_error == stored
+
+
+def test_declined_attempt_is_not_listed():
+    events = [
+        {"step": "reserved", "number": 1},
+        {"step": "settled", "number": 1, "is_deferred": True, "failed": True},
+        {"step": "refused", "is_deferred": True, "retries": 1, "error": "waited 5 s"},
+    ]
+    merger = CallMerger()
+    (call,) = [call for event in events for call in merger.add(1, call_of_event(event))]
+    assert merger.finish() == []
+    assert call_cells(call)[-1] == "told to retry (HTTP 429): waited 5 s, 1 retry"
+
+
+def test_notes_show_the_price_and_the_lost_cache():
+    paid = ModelCall(delayed_by="slots", price_ppm=2_000_000, premium_credits=1_000)
+    notes = call_cells(replace(paid, recomputed_tokens=4_000, recomputed_microusd=6_000))[-1]
+    assert notes.startswith("waited for a free slot, premium 1.00 mJ at price 2.000, ")
+    assert "lost the cache of 4,000 tokens (0.006" in notes
+
+
+def test_span_of_a_call_that_could_not_wait():
+    call = CallRecord(provider="p", model="m", is_deferred=True, delayed_by="power", error="text")
+    span = call_span(Caller("job", "a", "n", 1), CallStep("refused", 0, 0, call, NOTHING), 1)
+    assert span.attributes["error.type"] == "rate_limited"
+    assert span.attributes["maxwell.delayed_by"] == "power"
+    assert "text" not in span.attributes.values()
+
+
+def test_metrics_merge_the_limits_of_two_keys():
+    lines = _rate_limit_metrics([LIMIT, replace(LIMIT, longest_wait_ms=5_000)])
+    samples = [line.rpartition(" ") for line in lines if not line.startswith("#")]
+    assert [value for _, _, value in samples] == ["60000", "6", "5.000", "2.000000"]
+    assert all(line.isprintable() for line in lines)
