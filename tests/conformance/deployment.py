@@ -111,6 +111,9 @@ class Daemon(NodeProcess):
         self.start()
         self.await_ready()
 
+    def cli(self, *arguments: object) -> CliResult:
+        return cli(*arguments, "--node", self.state)
+
     def request(self, *arguments: object) -> str:
         return output_of(*arguments, "--node", self.state)
 

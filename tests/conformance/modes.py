@@ -56,9 +56,9 @@ class Mode:
 class CommandMode(Mode):
     """`maxwell run -- COMMAND`"""
 
-    def run(self, job: Job) -> Result:
+    def run(self, job: Job, *flags: str) -> Result:
         run = self.prepare(job)
-        return self._execute(run, "--name", run.name, *run.job.flags(), *run.target)
+        return self._execute(run, "--name", run.name, *run.job.flags(), *flags, *run.target)
 
     def _execute(self, run: Run, *arguments: str) -> Result:
         out = self._records(run)

@@ -59,7 +59,7 @@ def test_unknown_usage_is_listed_separately_and_errors_are_free(mode):
         chat(prompt(status=429)),
         message(prompt(status=500)),
     ]
-    result = mode.run(Job(plan, spend_max="1USD")).verify("finished")
+    result = mode.run(Job(plan, spend_max="1USD", model_wait_max="0")).verify("finished")
     assert result.statuses[-2:] == [429, 500]
     assert result.billed("reserve_charged") == 3
     assert result.invoice.reported_microusd == 10_000

@@ -85,6 +85,7 @@ def check_random_job(mode, mode_name, seed):
         funds=random.choice([None, "10MJ"]),
         spend_max=f"{10 ** random.uniform(-1.3, 0.4) + restarts / 2:.6f}USD",
         restart="always" if restarts else None,
+        model_wait_max="0",  # A fault that the prompt asks for would recur in every retry.
     )
     result = mode.run(job)
     # An earlier attempt that reaches the limit handles the refusal, exits 0 and is not restarted.

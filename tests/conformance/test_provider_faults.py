@@ -32,7 +32,8 @@ def test_faults_and_unlisted_costs_leave_the_job_its_budget(mode, provider, monk
         (200, steps.embedding("hi")),
         (403, steps.call("openai", "/conversations", {})),
     ]
-    job = Job([step for _, step in plan], funds=None, spend_max="1USD", energy_max="10MJ")
+    limits = {"spend_max": "1USD", "energy_max": "10MJ", "model_wait_max": "0"}
+    job = Job([step for _, step in plan], funds=None, **limits)
     result = mode.run(job).verify("finished")
     assert result.statuses == [status for status, _ in plan]
     assert result.billed("reserve_charged") == 2
@@ -70,7 +71,8 @@ def test_invoice_stays_within_a_grant(mode, mode_name, provider):
     token = mode.home.request("grant", "new", "5MJ", "--spend-max", "0.30USD").strip()
     exhaust = [chat(prompt(output_tokens=16_000, fault_percent=0))] * 10
     plan = random_attempt(Random(mode_name)) + exhaust
-    job = Job(plan, services=SERVICES, funds="2MJ", environ={"MAXWELL_GRANT": token})
+    environ = {"MAXWELL_GRANT": token}
+    job = Job(plan, services=SERVICES, funds="2MJ", environ=environ, model_wait_max="0")
     result = mode.run(job)
     assert result.statuses[-1] == 402
     assert result.billed("failed")
