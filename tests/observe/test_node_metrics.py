@@ -21,6 +21,7 @@ from maxwell.api.models import Node
 from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
 from maxwell.records.ledger_types import Credits
+from maxwell.records.rate_limits import RateLimit
 
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")
@@ -58,6 +59,7 @@ def sample_snapshot() -> MetricsSnapshot:
         processes=1,
         ended=3,
         state="/tmp",
+        rate_limits=(RateLimit(provider="openai", model=SPECIAL_CHARS, binding="requests"),),
     )
     return MetricsSnapshot(
         node=node,
