@@ -2,6 +2,9 @@
 
 from typing import NamedTuple
 
+PREMIUM_CREDITS_MAX = 3_000
+"""For one call at the highest automatic bid."""
+
 
 class Bounds(NamedTuple):
     """An amount of credits. The bounds are equal unless a fault destroyed information."""
@@ -25,7 +28,7 @@ def consumed(attempt):
     cpu = 0
     if slot is not None:
         cpu = slot.burned + (attempt.cpu_ns - slot.cpu_ns) * node.core_power_mw // 10**6
-    total = Bounds(0 if attempt.has_lost_meter else cpu, cpu) + rent(attempt)
+    total = Bounds(0 if attempt.has_lost_meter else cpu, cpu) + rent(attempt) + premiums(attempt)
     if attempt.job.grant is None and node.config.budget_uj is None:
         # Under a power cap, calls are only counted, but a crash keeps what `energy_max` held back.
         is_held = attempt.has_crashed and attempt.job.energy_max_uj is not None
@@ -33,6 +36,13 @@ def consumed(attempt):
     price = sum(call.price.energy_uj for call in attempt.calls)
     is_settled = attempt.exit_code is not None and not attempt.has_crashed
     return total + Bounds(price, price if is_settled else attempt.reserved.energy_uj)
+
+
+def premiums(attempt):
+    """Returns the price of the attempt's turns. A call can pay for one and then be cancelled."""
+    unanswered = max(0, attempt.asked - len(attempt.granted))
+    most = attempt.premium_credits + unanswered * PREMIUM_CREDITS_MAX
+    return Bounds(0 if attempt.has_crashed else attempt.premium_credits, most)
 
 
 def rent(attempt):

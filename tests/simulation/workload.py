@@ -32,7 +32,7 @@ class Workload:
                 price = Amount(rng.randint(1, 20) * 100_000, rng.randint(1, 20) * 1_000)
                 share = price + Amount(100_000, 2_000) if price.cost_microusd % 2_000 else None
                 bound = price + Amount(500_000, 10_000)
-                steps.append(Call(price, bound, rng.uniform(0.1, 2), share))
+                steps.append(Call(price, bound, rng.uniform(0.1, 2), share, slots=1))
         exit_codes = rng.choice([(0,), (0,), (0,), (1, 0), (1,)])
         return Script(tuple(steps), exit_codes, ignores_sigterm=rng.random() < 0.2)
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from maxwell.gateway.billing_ipc import Close, Closed, Granted, Reserve, Settle
 from maxwell.gateway.environment import gateway_key
 from maxwell.gateway.gateway_process import GatewayProcess
+from maxwell.gateway.rate_limit_ipc import Demand, StatedLimits
 from maxwell.records.model_bill import CallRecord
 
 LATENCY_S = 0.001
@@ -42,7 +43,9 @@ class ScriptedGateway(GatewayProcess):
         id_ = next(self._call_ids)
         self._unsent[id_] = number, supervisor.attempt, call
         least = call.bound if call.share is None else call.price
-        self._to_engine(number, Reserve(id_, 0, call.bound, least, _RECORD, enough=call.share))
+        demand = Demand("simulated", 1_000, stated=StatedLimits(concurrent_calls=call.slots))
+        request = Reserve(id_, 0, call.bound, least, _RECORD, enough=call.share, demand=demand)
+        self._to_engine(number, request)
 
     def send(self, number, message, attached=None):
         self._node.cells.process.call_later(LATENCY_S, self._on_message, number, message)
@@ -62,6 +65,7 @@ class ScriptedGateway(GatewayProcess):
                 return
             self._sent[message.id] = pending
             attempt.granted.append(message.amount)
+            attempt.premium_credits += message.clearance.premium_credits
             self._node.on_call(attempt, call)
             self._node.cells.process.call_later(call.duration_s, self._settle, message.id)
 

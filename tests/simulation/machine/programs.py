@@ -25,13 +25,14 @@ class Call(NamedTuple):
     """Calls a model. Reserves `bound`, and costs `price`. A refusal makes the program fail.
 
     If it has a `share`, it states no output maximum: it takes as little as that to let other calls
-    run, or as little as `price` if the limit has no more.
+    run, or as little as `price` if the limit has no more. `slots` limits a node's concurrent calls.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
     bound: Amount = Amount(3_000_000, 30_000)
     duration_s: float = 1.0
     share: Amount | None = None
+    slots: int = 0
 
 
 class Write(NamedTuple):
@@ -63,6 +64,8 @@ class Attempt:
         calls: the calls that reached the provider.
         granted: the amount that each of those calls could reserve.
         reserved: the sum of the bounds of the calls that it asked for.
+        asked: the number of those that may have had to bid.
+        premium_credits: what the granted ones have paid for their turns.
         exit_code: set once the script has ended by itself.
         is_reported: whether the engine has been told of its end.
         is_recorded: whether the engine has committed since, or after recovering from a crash.
@@ -73,7 +76,7 @@ class Attempt:
     def __init__(self, job, node):
         self.job, self.node = job, node
         self.pid, self.slot, self.supervisor = 0, None, None
-        self.cpu_ns = 0
+        self.cpu_ns = self.asked = self.premium_credits = 0
         self.calls, self.granted = [], []
         self.reserved = Amount(0, 0)
         self.exit_code = None
@@ -108,6 +111,7 @@ class Attempt:
         elif isinstance(step, Call):
             self._is_calling = True
             self.reserved += step.bound
+            self.asked += step.slots > 0
             call(step)
         elif isinstance(step, Allocate):
             self.supervisor.weigh(step.mib << 20)
