@@ -46,7 +46,7 @@ def call_lines(process: ProcessRecord) -> list[str]:
         return []
     sums = total(models)
     names = Counter(model.model for model in models)
-    lines = ["no model call was allowed"]
+    lines = ["no model call was allowed" if sums.refused else "no model call has been served"]
     lines += [f"  {f'{m.provider}/' if names[m.model] > 1 else ''}{_line(m)}" for m in models]
     served = [model for model in models if model.calls]
     if served:
