@@ -36,6 +36,8 @@ _LABELS_MAX: Final = 8
 """Limit on the labels of a `cost_source`, which quote names that a job or a provider chooses."""
 _ERROR_CODE: Final = re.compile(r"(?:[0-9]{3}(?: |$))?(?:[A-Za-z][\w.-]{0,63}(?:: |$))?", re.ASCII)
 _LAST_ERROR: Final = "; the provider's last error was "
+_CONNECTION_ERRORS: Final = ("connection to ", "timed out waiting for ")
+"""The starts of the gateway's own errors, which can follow the provider's status."""
 
 
 def is_local_server(energy_source: str) -> bool:
@@ -165,8 +167,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def stored_error(self) -> str:
         """`error` without the provider's message, which can quote a prompt or a reply."""
-        if not self.error:
-            return ""
+        if not self.error or self.error.startswith(_CONNECTION_ERRORS):
+            return self.error
         if self.status and not self.refused:
             return _error_code(self.error) or "the response failed"
         text, _, last = self.error.partition(_LAST_ERROR)
