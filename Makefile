@@ -165,7 +165,7 @@ lint-verifier: ## Checks the formatting and lints of crates/verifier.
 # --- run -----------------------------------------------------------------------------------
 
 .PHONY: run run-fleet demo
-run: run-fleet ## Runs an example fleet, a race and two agents: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
+run: run-fleet ## Runs an example fleet, a race and some agents: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
 ifneq ($(filter $(FLEET),$(FIRST_FLEET) $(FULL_FLEET)),)
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/agents/run.sh

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Two agents and a scripted provider, so no API key is needed. One finishes; the other loops.
+# Agents and a scripted provider, so no API key is needed. One finishes, one loops, and then a crowd
+# shares a rate limit.
 here=$(dirname "$0")
 run() {
     python3 "$here/scripted_provider.py" \
@@ -11,3 +12,10 @@ if run deployer; then
     echo "error: the looping agent was not stopped" >&2
     exit 1
 fi
+echo
+echo "Ten agents share a limit of 720 requests a minute. The urgent one bids 8, and the others bid 2."
+out=$(mktemp -d) || exit
+trap 'rm -rf "$out"' EXIT
+python3 "$here/scripted_provider.py" --requests-per-minute 720 \
+    maxwell run "$here/crowd.toml" --quiet --out "$out/crowd" >/dev/null || exit
+python3 "$here/waits.py" "$out/crowd"
