@@ -91,11 +91,12 @@ def test_permanent_error_is_passed_on_and_recorded(api, kind):
 
 
 @pytest.mark.parametrize("style", ["openai", "anthropic", "gemini", "azure"])
-def test_request_that_can_never_fit_fails_at_once_and_delays_no_other(style):
+@pytest.mark.parametrize("words", [11_000, 20_000])
+def test_request_that_can_never_fit_fails_at_once_and_delays_no_other(style, words):
     api = {"openai": "chat", "anthropic": "messages"}.get(style, style)
     with session(5_000_000, wait_max_s=LONG_S) as s:
         s.provider.traffic.limiter = Limiter(style, tokens=10_000)
-        statuses = [s.call(api, text, 300).status_code for text in ("hi", "word" * 20_000, "hi")]
+        statuses = [s.call(api, text, 300).status_code for text in ("hi", "word" * words, "hi")]
         assert (statuses, bill(s).delayed) == ([200, 429, 200], 0)
 
 
@@ -198,6 +199,14 @@ def test_power_cap_delays_calls():
         first, second = (s.call("chat", maximum=300) for _ in range(2))
     assert (first.status_code, second.status_code) == (200, 429)
     assert "the cap on model power" in second.text
+
+
+def test_calls_that_wait_for_funds_and_for_a_slot_all_finish(tmp_path):
+    (tmp_path / "tariff.toml").write_text('"gpt-4o" = { concurrent_calls = 3 }')
+    options = {"tariff": tmp_path / "tariff.toml", "wait_max_s": LONG_S, "latency_ms": 5}
+    with session(250_000, **options) as s, ThreadPoolExecutor(12) as pool:
+        replies = pool.map(lambda _: s.call("chat", maximum=6_000), range(24))
+        assert [reply.status_code for reply in replies] == [200] * 24
 
 
 def test_added_maximum_is_rationed_while_calls_wait_for_tokens():

@@ -299,3 +299,51 @@ def test_scheduler_forgets_jobs_that_have_ended():
     assert not (limit.room.in_flight)
     assert not (limit.queue.bidders._root.children)
     assert not (node.power.queue.bidders._root.children)
+
+
+def test_pace_recovers_from_a_refusal_that_another_program_caused():
+    crowd = Crowd(Limiter("gemini", tokens=2_000_000, headers=False, algorithm="fixed"))
+    crowd.start([Agent([(200, 1)] * 4)])
+    crowd.run(3)
+    crowd.limiter.admit(UNIX_S + 3, input_tokens=1_999_700, output_max=None)
+    crowd.run(60)
+    agents = crowd.start(endless(10, 40_000))
+    crowd.run(360)
+    assert calls(agents) > 60
+
+
+def test_stated_limit_lasts_as_long_as_its_job_and_one_call_uses_at_most_a_minute():
+    crowd = Crowd(Limiter("openai"), output_max=10**7)
+    others = crowd.start(endless(3))
+    crowd.start([Agent([(1, 1)] * 2, demand={"stated": StatedLimits((0, 1_000, 0, 0))})])
+    crowd.run(400)
+    assert 50 < max(waits(others)) < 250
+    assert all(agent.waits_s[-1] < 0.1 for agent in others)
+
+
+def test_place_that_is_kept_does_not_refuse_a_call_that_cannot_wait():
+    crowd = Crowd(Limiter("openai"))
+    slot = {"stated": StatedLimits(concurrent_calls=1)}
+    crowd.start([Agent([(1, 300)], demand=slot, tool_s=100)])
+    crowd.run(1)
+    crowd.start([Agent([(1, 1)], timeout_s=4)])
+    crowd.run(8)
+    (agent,) = crowd.start([Agent([(1, 1)], demand={"may_wait": False})])
+    crowd.run(11)
+    assert agent.has_finished
+
+
+def test_call_that_no_longer_fits_when_resumed_ends_the_round():
+    crowd = Crowd(Limiter("openai", requests=1))
+    (agent,) = crowd.start(endless(1))
+    crowd.run(5)
+    crowd.nodes[0].run(crowd.now_ns + 10**11)  # The agent's job reads another time.
+    assert agent.limit_text
+
+
+def test_half_used_daily_limit_does_not_hold_a_batch_back():
+    crowd = Crowd(Limiter("openai", requests=10_000, window_s=86_400))
+    for _ in range(6_000):
+        crowd.limiter.admit(UNIX_S, input_tokens=1, output_max=None)
+    run_batch(crowd, endless(50), until_s=10)
+    assert len(crowd.running) == 50

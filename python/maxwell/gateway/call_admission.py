@@ -98,6 +98,8 @@ class CallAdmission:
         self.needs_retry = False
         self.turns: JobCalls | None = None
         self._since_ns: dict[int, int] = {}
+        self._stalled: set[int] = set()
+        """The budgets with a request that waits for funds or for the owner."""
         self._queued: dict[int, tuple[SharedLimit, Ticket]] = {}
         self._budgets: dict[int, _BudgetCalls] = {}
         """By ID, the open budgets that have had a call, and closed ones that still have one."""
@@ -113,9 +115,17 @@ class CallAdmission:
             budget.waiting += 1
         self._publish_totals()
 
+    def resume(self, request: Reserve) -> bool:
+        """Queues a request whose turn has come, and returns whether `decide` may grant it."""
+        self.add(request)
+        if self.turns is not None and request.purse in self._stalled:
+            self.turns.forfeit(request)  # Saved turns would later crowd out every bidder.
+        return request.purse not in self._stalled
+
     def decide(self, job: int) -> Iterator[Decision]:
         """Answers the requests that need not wait. `job` is the job's number in the gateway."""
         blocked: set[int] = set()
+        self._stalled.clear()
         self.needs_retry = False
         now_ns = self._clock.monotonic_ns()
         for request in list(self.waiting.values()):
@@ -141,6 +151,7 @@ class CallAdmission:
                     self.needs_retry |= outcome.limit is None
             if isinstance(outcome, _Wait) and may_wait:
                 self._since_ns[request.id] = ticket.since_ns
+                self._stalled.add(request.purse)
                 self._move(ticket, outcome)
                 continue
             amount = clearance = None
@@ -195,6 +206,7 @@ class CallAdmission:
         if self.turns is not None:
             self.turns.drop_waiting()
         self._since_ns.clear()
+        self._stalled.clear()
         self.needs_retry = False
 
     def forget_if_closed(self, number: int) -> None:

@@ -35,6 +35,7 @@ _CACHED_TOKENS_MIN: Final = 1_024
 _FILE_BYTES: Final = 40_000
 """The text that a file of unknown size is taken to hold."""
 _PROMPTS_MAX: Final = 256
+_REFUSALS_MAX: Final = 3
 _REPLY_DECAY: Final = 0.9
 
 
@@ -57,6 +58,7 @@ class DemandEstimate:
         prompt = upstream.prompts.get(conversation)
         self._prompt = prompt if prompt is not None and prompt.model == parsed.model else None
         self._sent_s = 0.0
+        self.token_refusals = 0
         self._is_caching_asked = "cache_write_mtok" in parsed.input_kinds
         self._was_warm = self._cache_life_ms() > 0
 
@@ -70,7 +72,7 @@ class DemandEstimate:
         return Demand(
             upstream.limit_key(parsed.model) + self._scope,
             input_tokens,
-            output_max=parsed.output_tokens or min(self._facts.sent_max, self.rationed_max()),
+            output_max=self._output_max(),
             counting=self.counting,
             counts_cached=not is_claude or "3-5-haiku" in parsed.model,
             cached_tokens=cached_tokens,
@@ -103,9 +105,13 @@ class DemandEstimate:
         facts.reply_s = max(time.monotonic() - self._sent_s, facts.reply_s * _REPLY_DECAY)
 
     def counted_input(self) -> int:
-        """Returns the least input that the provider can have counted against its limits."""
+        """Estimates the input that the provider has counted against its limits.
+
+        Each refusal for tokens raises the estimate, so that a request that never fits ends.
+        """
         demand = self.demand(may_wait=False, retries=0, retry_after_ms=0)
-        return demand.units(demand.input_tokens, demand.cached_tokens, 0)[INPUT_TOKENS]
+        tokens = demand.units(demand.input_tokens, demand.cached_tokens, 0)[INPUT_TOKENS]
+        return tokens + tokens * min(_REFUSALS_MAX, self.token_refusals) // _REFUSALS_MAX
 
     def on_usage(
         self, usage: Usage, record: CallRecord, price: Callable[[Usage], CallRecord]
@@ -132,6 +138,11 @@ class DemandEstimate:
         return lost, max(
             0, record.used.cost_microusd - price(_as_cached(usage, lost)).used.cost_microusd
         )
+
+    def _output_max(self) -> int:
+        """Guesses the maximum that will be sent, which depends on the funds that the call gets."""
+        stated, sent_max = self._parsed.output_tokens, self._facts.sent_max
+        return min(stated, sent_max or stated) if stated else min(sent_max, self.rationed_max())
 
     def _input_tokens(self) -> int:
         prompt, size_bytes, known = self._prompt, self._size_bytes, 0

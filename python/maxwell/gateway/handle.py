@@ -373,7 +373,8 @@ class Gateway:
                 self._settle(number, call, answer)
             case Withdraw(id=number):
                 if self.calls.turns is not None:
-                    self.calls.turns.withdraw(number, self.process.clock.monotonic_ns())
+                    now_ns = self.process.clock.monotonic_ns()
+                    self.calls.turns.withdraw(number, now_ns, self.calls.waiting.get(number))
             case Answered(id=number, answer=answer):
                 if self.calls.turns is not None:
                     self.calls.turns.on_answer(number, answer, self.process.clock.monotonic_ns())
@@ -436,9 +437,9 @@ class Gateway:
 
     def _resume(self, request: Reserve) -> None:
         """Decides at once, because the next turn depends on whether this call starts."""
-        self.calls.add(request)
-        self._decide()
-        self._serve_waiting()
+        if self.calls.resume(request):
+            self._decide()
+            self._serve_waiting()
         self._owner.on_served()
 
     def _decide(self) -> None:

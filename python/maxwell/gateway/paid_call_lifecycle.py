@@ -28,7 +28,7 @@ from maxwell.gateway.job_limits import is_disconnected
 from maxwell.gateway.loops.replies import Reply
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
-from maxwell.gateway.rate_limit_ipc import Answer
+from maxwell.gateway.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.rate_limit_signals import (
     ERROR_BYTES_MAX,
     error_summary,
@@ -249,6 +249,7 @@ class Call:
         answer = read_error(
             reply.status, reply.headers, text, self._demand.counted_input(), time.time()
         )
+        self._demand.token_refusals += answer.dimension in {TOKENS, INPUT_TOKENS}
         self._on_error(answer, error_summary(reply.status, text), is_billed=is_billed)
 
     def _on_error_event(self, reply: Response, state: StreamState, *, is_relayed: bool) -> None:

@@ -72,8 +72,8 @@ class OutgoingBody:
         if self.limit is not None and is_open_ended and not self._is_covered:
             self.limit = min(self.limit, max(self._shortest, self._facts.added_max or self.limit))
             self.limit = min(self.limit, max(self._shortest, rationed_max or self.limit))
-        is_added = is_open_ended and not self._is_covered
-        self._facts.sent_max = (self.limit or 0) if is_added else 0
+        is_set = not self._is_covered and self.limit != request.output_tokens
+        self._facts.sent_max = (self.limit or 0) if is_set else 0
         self._may_wait = upstream.wait_max_s > 0
         is_guess = is_open_ended and terms.output_max is None
         self.is_lowered = self.limit is not None and (

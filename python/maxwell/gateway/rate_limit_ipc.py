@@ -30,9 +30,6 @@ class StatedLimits(msgspec.Struct, frozen=True, array_like=True):
     concurrent_calls: int = 0
 
 
-NO_LIMITS: Final = StatedLimits()
-
-
 class Demand(msgspec.Struct, array_like=True, gc=False):
     """What a call is expected to use.
 

@@ -146,7 +146,7 @@ def _is_too_large(counts: tuple[Count, ...], text: str, input_tokens: int) -> bo
     """Returns whether a request that exceeded a limit on tokens would do so at any time."""
     counts = tuple(count for count in counts if count.dimension in {TOKENS, INPUT_TOKENS})
     limits = [count.limit for count in counts] + list(map(int, _QUOTA_VALUE.findall(text)))
-    if limits and 2 * input_tokens > 3 * min(limits):
+    if limits and input_tokens > min(limits):
         return True
     # Anthropic rounds to a thousand tokens.
     is_unused = bool(counts) and all(count.remaining == count.limit for count in counts)

@@ -58,7 +58,7 @@ class ModelFacts(msgspec.Struct):
         chat_keys: the output limit parameter names that the provider accepted.
         defaults: the account's default pricing settings; empty if responses do not report one.
         longest_output: the most output tokens of any response.
-        sent_max: the output maximum that the gateway added to the latest request; 0 for none.
+        sent_max: the output maximum that the gateway set in the latest request; 0 for none.
         bytes_per_kilotoken: the density of the latest long prompt.
         is_caching: whether a response has reported cached input.
         reply_s: about the longest that the headers of a recent response took.

@@ -128,7 +128,8 @@ class MeteredCall(Call):
 
     def _settle(self, record: CallRecord) -> None:
         self._stop_watching()
-        cpu_ns = 0 if self._meter is None else self._meter.close()
+        meter, self._meter = self._meter, None  # A retry opens another.
+        cpu_ns = 0 if meter is None else meter.close()
         if self._is_metered:
             is_cut_off = self._interruption is not None and self._interruption.kind == "purse"
             is_interrupted = self._interruption is not None or record.failed
@@ -194,6 +195,10 @@ class ModelServerCall(MeteredCall):
             return
         self._stop_watching()  # A complete response is not cut off.
         await self._gpus.wait_for_final_reading()
+
+    def _settle(self, record: CallRecord) -> None:
+        super()._settle(record)
+        self._share = None
 
     def _energy_source(self) -> str:
         labels = [] if self._share is None else self._share.gpu_labels()

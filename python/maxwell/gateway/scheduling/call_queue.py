@@ -60,11 +60,7 @@ class CallQueue:
     @property
     def has_rivals(self) -> bool:
         """Whether any call would start before a new one."""
-        return bool(self._winners or len(self.bidders))
-
-    @property
-    def has_winner(self) -> bool:
-        return bool(self._winners)
+        return bool(self.calls and (self._winners or len(self.bidders)))
 
     def add(self, call: QueuedCall, now_ns: int, *, has_won: bool) -> None:
         """Adds a call, or returns one whose place was kept."""

@@ -24,6 +24,7 @@ _BACKOFF_PPM: Final = 930_000
 """After a refusal, calls are sent at this part of the rate that the provider accepted."""
 _EVEN_BURST_NS: Final = NS_PER_S // 2
 _REMEMBERED_NS: Final = 2 * MINUTE_NS
+_STALE_NS: Final = 90 * NS_PER_S
 
 
 class Pace:
@@ -66,7 +67,7 @@ class LearnedPace(Pace):
         self._refusals: deque[tuple[int, int]] = deque()
         """When the provider would have room again, and the units accepted until then."""
         self._per_minute_ppm = PPM
-        self._calls = 0
+        self._calls = self._doubt_ppm = self._grown_ns = 0
         self.needed_ns = since_ns
         """When it last delayed a call."""
 
@@ -90,14 +91,23 @@ class LearnedPace(Pace):
         self._set(
             max(units, accepted - before) * MINUTE_NS * _BACKOFF_PPM // max(NS_PER_MS, span_ns)
         )
-        self._calls, self.needed_ns, self.free_at_ns = 0, room_ns, room_ns
+        self._doubt_ppm = PPM // (2 * max(1, (accepted - before) // max(1, units)) ** 2)
+        self._calls = 0
+        self.needed_ns = self.free_at_ns = self._grown_ns = room_ns
 
-    def on_accepted(self, now_ns: int) -> None:
-        """Probes for more room: slowly near the estimate, and faster the longer that succeeds."""
+    def take(self, units: int, now_ns: int, burst_ns: int = 0) -> None:
+        """Counts a call. Only calls correct the estimate, so one is sent at least every minute."""
+        super().take(min(units, self.per_minute), now_ns, burst_ns)
+
+    def on_accepted(self, units: int, now_ns: int) -> None:
+        """Probes for more room, the faster the fewer calls the estimate rests on, or the older."""
         self._calls += 1
-        is_stale = now_ns - self._refusals[-1][0] > MINUTE_NS
-        growth_ppm = 1_000 + 50 * self._calls + 15_000 * is_stale
-        self._set(min(self._per_minute_ppm * (PPM + growth_ppm) // PPM, PPM**3))
+        stale_from_ns = max(self._grown_ns, self._refusals[-1][0] + _STALE_NS)
+        self._grown_ns = now_ns
+        growth_ppm = 1_000 + 50 * self._calls + self._doubt_ppm
+        growth_ppm += min(PPM, max(0, now_ns - stale_from_ns) * PPM // MINUTE_NS)
+        grown_ppm = self._per_minute_ppm * (PPM + growth_ppm) // PPM
+        self._set(min(max(grown_ppm, units * PPM), PPM**3))
 
     def _set(self, per_minute_ppm: int) -> None:
         self._per_minute_ppm = max(PPM, per_minute_ppm)
@@ -146,6 +156,8 @@ class ReportedLimit:
 
     def load_ppm(self, now_ns: int) -> int:
         """Returns the recent use as a part of the refill; all of it if half the limit is gone."""
+        if self._window_ns > 2 * MINUTE_NS:
+            return 0  # Starting fewer jobs does not stretch a daily limit.
         is_low = 2 * (now_ns - self._empty_at_ns) < self._window_ns
         return PPM if is_low else self._load(now_ns) * PPM // _LOAD_NS
 

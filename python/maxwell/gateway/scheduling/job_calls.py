@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.gateway.billing_ipc import Reserve
-    from maxwell.gateway.rate_limit_ipc import Answer, Demand, Verdict
+    from maxwell.gateway.rate_limit_ipc import Answer, Demand, StatedLimits, Verdict
     from maxwell.gateway.scheduling.model_limit import ModelLimit
     from maxwell.gateway.scheduling.provider_limit import Shortage
     from maxwell.gateway.scheduling.queued_call import CallBidder
@@ -63,8 +63,8 @@ class JobCalls:
         self._held: dict[QueuedCall, None] = {}
         self._places: dict[QueuedCall, None] = {}
         """The places that are kept for the job's next calls, oldest first."""
-        self._limits: set[ModelLimit] = set()
-        """Those that remember the job."""
+        self._limits: dict[ModelLimit, StatedLimits | None] = {}
+        """Those that remember the job, with the limits that it has stated there."""
         self._limit_text = ""
         self.overdue: list[tuple[Reserve, Clearance]] = []
 
@@ -106,8 +106,18 @@ class JobCalls:
         self._release(call)
         self._resume(call.request)
 
-    def withdraw(self, number: int, now_ns: int) -> None:
-        """Makes a request `overdue` if it is held, or as soon as it would be."""
+    def forfeit(self, request: Reserve) -> None:
+        """Takes back the turn of a resumed request that cannot use it yet."""
+        call = self._calls[request.id]
+        call.has_won, call.price_ppm = False, 0
+
+    def withdraw(self, number: int, now_ns: int, unseen: Reserve | None = None) -> None:
+        """Makes a request `overdue` if it is held, or as soon as it would be.
+
+        `unseen` is the request if it waits for something else.
+        """
+        if number not in self._calls and unseen is not None and unseen.demand is not None:
+            self._add(unseen, unseen.demand, now_ns)
         if (call := self._calls.get(number)) is None or call.sent is not None:
             return
         call.is_overdue = True
@@ -183,9 +193,10 @@ class JobCalls:
         if call.demand.server_slots:
             self._remember(call.limit)
         if self._scheduler.power is not None:
-            self._scheduler.power.on_ended(call, record.used.energy_uj)
+            self._scheduler.power.on_ended(call, record)
         if record.is_deferred:
-            call.has_won = bool(call.charged)  # A call that met no queue has yet to bid.
+            # A call that met no queue has yet to bid, and one that is too large must not block it.
+            call.has_won = bool(call.charged and call.sent and not call.sent.is_own_fault)
             self._keep_place(call, now_ns)
 
     def wait(self, now_ns: int) -> CallWait | None:
@@ -224,7 +235,9 @@ class JobCalls:
         """Forgets a job whose calls have all ended."""
         for call in list(self._places):
             self._drop_place(call)
-        for limit in self._limits:
+        for limit, stated in self._limits.items():
+            if stated is not None:
+                limit.room.state(stated, -1)
             limit.queue.bidders.forget(self.path)
             limit.room.slots.forget(self.number)
         if self._scheduler.power is not None:
@@ -234,7 +247,10 @@ class JobCalls:
 
     def _add(self, request: Reserve, demand: Demand, now_ns: int) -> QueuedCall:
         limit = self._scheduler.limit(demand.limit, request.call)
-        limit.room.configure(self.number, demand)
+        if demand.stated is not None and self._remember(limit) and self._limits[limit] is None:
+            self._limits[limit] = demand.stated
+            limit.room.state(demand.stated, 1)
+        limit.room.configure(demand.server_slots)
         call = (
             next((one for one in self._places if one.limit is limit), None)
             if self._places
@@ -257,9 +273,10 @@ class JobCalls:
         self._calls[request.id] = call
         return call
 
-    def _remember(self, limit: ModelLimit) -> None:
+    def _remember(self, limit: ModelLimit) -> bool:
         if len(self._limits) < _PLACES_MAX:
-            self._limits.add(limit)
+            self._limits.setdefault(limit)
+        return limit in self._limits
 
     def _release(self, call: QueuedCall) -> None:
         del self._held[call]

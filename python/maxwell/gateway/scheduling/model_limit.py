@@ -71,7 +71,7 @@ class ModelLimit:
         if not call.demand.may_wait:  # The provider's own answer is what the job has asked for.
             return self.room.stated_shortage(now_ns)
         units = self.units(call, now_ns)
-        return self.room.shortage(units, now_ns, is_retry=call.demand.retries > 0)
+        return self.room.shortage(units, now_ns)
 
     def next_call(self, now_ns: int) -> QueuedCall | None:
         """Returns the call whose turn it is, if there is room for it."""

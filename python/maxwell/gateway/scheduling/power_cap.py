@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.scheduling.bidder_tree import AuctionTerms
     from maxwell.gateway.scheduling.model_limit import ModelLimit
     from maxwell.gateway.scheduling.queued_call import QueuedCall
+    from maxwell.records.model_bill import CallRecord
 
 _UJ_PER_MW_MINUTE: Final = 60_000
 _BURST_NS: Final = NS_PER_S
@@ -63,5 +64,7 @@ class PowerCap:
         burst_ns = _BACKLOG_BURST_NS if call.delayed_by == "power" else 0
         self._pace.take(call.energy_uj, now_ns, burst_ns)
 
-    def on_ended(self, call: QueuedCall, energy_uj: int) -> None:
-        self._pace.correct(energy_uj - call.energy_uj)
+    def on_ended(self, call: QueuedCall, record: CallRecord) -> None:
+        """Corrects a call's estimate, unless it is only charged its worst case."""
+        if record.counted or record.estimated:
+            self._pace.correct(record.used.energy_uj - call.energy_uj)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from operator import add, sub
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.rate_limit_ipc import (
     DIMENSIONS,
     INPUT_TOKENS,
-    NO_LIMITS,
     OUTPUT_TOKENS,
     REQUESTS,
     TOKENS,
@@ -21,9 +20,7 @@ from maxwell.gateway.scheduling.slots import Slots
 from maxwell.units import NS_PER_MS, NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from maxwell.gateway.rate_limit_ipc import Answer, Count, Demand, StatedLimits
+    from maxwell.gateway.rate_limit_ipc import Answer, Count, StatedLimits
     from maxwell.records.rate_limits import LimitKind
 
 _STATED_BURST_NS: Final = 6 * NS_PER_S
@@ -44,17 +41,6 @@ _OVERLOAD: Final = Shortage("overload")
 class Sent:
     """A call that the limits have counted."""
 
-    __slots__ = (
-        "coming_output",
-        "is_accepted",
-        "is_retry",
-        "job",
-        "marks",
-        "number",
-        "sent_ns",
-        "units",
-    )
-
     def __init__(self, number: int, job: int, units: Units, sent_ns: int, is_retry: bool) -> None:
         self.number: Final = number
         self.job: Final = job
@@ -62,7 +48,9 @@ class Sent:
         self.sent_ns: Final = sent_ns
         self.is_retry: Final = is_retry
         self.marks: Final[dict[str, Mark]] = {}
-        self.is_accepted = False
+        self.stated: Final[dict[int, int]] = {}
+        """What each of the tariff file's limits has counted."""
+        self.is_accepted = self.is_own_fault = False
         self.coming_output = 0
 
 
@@ -73,7 +61,10 @@ class ProviderLimit:
         self.slots: Final = Slots()
         self.breaker: Final = OutageBreaker()
         self.in_flight: Final[dict[Sent, None]] = {}
-        self._stated, self._stated_by = NO_LIMITS, 0
+        self._stated_by: Counter[StatedLimits] = Counter()
+        self._stated_calls = self._server_slots = 0
+        self._paces = [Pace(1, _STATED_BURST_NS) for _ in DIMENSIONS]
+        """They outlive the jobs, which may be short and run one after another."""
         self._stated_paces: dict[int, Pace] = {}
         self._reported: dict[str, ReportedLimit] = {}
         self._learned: dict[int, LearnedPace] = {}
@@ -88,46 +79,48 @@ class ProviderLimit:
         self._coming_output = 0
         """The expected output of the calls in flight, which the provider has yet to count."""
 
-    def configure(self, job: int, demand: Demand) -> None:
-        """Applies the limits that a call states. The newest job has read the newest tariff file."""
-        if job < self._stated_by:
-            return
-        self._stated_by, stated = job, demand.stated or NO_LIMITS
-        self.slots.count = stated.concurrent_calls or demand.server_slots
-        if stated != self._stated:
-            self._restate(stated)
+    def state(self, stated: StatedLimits, jobs: int) -> None:
+        """Counts jobs whose tariff files state limits, or that have exited. The lowest apply."""
+        self._stated_by[stated] += jobs
+        self._stated_by = +self._stated_by
+        columns = zip(
+            *((*one.per_minute, one.concurrent_calls) for one in self._stated_by), strict=True
+        )
+        lowest = [min(filter(None, column), default=0) for column in columns]
+        self._stated_calls = lowest.pop() if lowest else 0
+        self.configure(self._server_slots)
+        self._stated_paces = {d: self._paces[d] for d, limit in enumerate(lowest) if limit}
+        for dimension, pace in self._stated_paces.items():
+            pace.per_minute = lowest[dimension]
 
-    def _restate(self, stated: StatedLimits) -> None:
-        self._stated, before = stated, self._stated_paces
-        self._stated_paces = {}
-        for dimension, per_minute in enumerate(stated.per_minute):
-            if per_minute:
-                pace = before.get(dimension) or Pace(per_minute, _STATED_BURST_NS)
-                pace.per_minute, self._stated_paces[dimension] = per_minute, pace
+    def configure(self, server_slots: int) -> None:
+        """Applies the number of slots that a call's server has."""
+        self._server_slots = server_slots
+        self.slots.count = self._stated_calls or server_slots
 
     def stated_shortage(self, now_ns: int) -> Shortage | None:
         """Returns the operator's limit that has no room, if any."""
         for dimension, pace in self._stated_paces.items():
             if now_ns < pace.free_at_ns:
                 return Shortage(DIMENSIONS[dimension], pace.per_minute, "tariff")
-        if self._stated.concurrent_calls and not self.slots.has_room(now_ns):
+        if self._stated_calls and not self.slots.has_room(now_ns):
             return Shortage("slots", self.slots.count, "tariff")
         return None
 
-    def shortage(self, units: Units, now_ns: int, *, is_retry: bool = False) -> Shortage | None:
+    def shortage(self, units: Units, now_ns: int) -> Shortage | None:
         """Returns the limit that has no room for a call, if any."""
         if now_ns < self._paused_until_ns:
             return self._pause
         if now_ns < self.breaker.free_at_ns:
             return _OVERLOAD
-        if self._stated is not NO_LIMITS and (shortage := self.stated_shortage(now_ns)):
+        if self._stated_by and (shortage := self.stated_shortage(now_ns)):
             return shortage
         if self.slots.count and not self.slots.has_room(now_ns):
             return Shortage("slots", self.slots.count, "server")
         for limit in self._reported.values():
             size = units[limit.dimension]
             # Only the provider can say whether a call is too large, so others must not wait for it.
-            if (size <= limit.limit or is_retry) and not limit.has_room(size, now_ns):
+            if size <= limit.limit and not limit.has_room(size, now_ns):
                 return Shortage(DIMENSIONS[limit.dimension], limit.per_minute, "headers")
         for dimension, pace in self._learned.items():
             if now_ns < pace.free_at_ns:
@@ -154,7 +147,8 @@ class ProviderLimit:
             size = units[limit.dimension]
             sent.marks[name] = limit.take(size if size <= limit.limit else 0, now_ns)
         for dimension, pace in self._stated_paces.items():
-            pace.take(units[dimension], now_ns)
+            sent.stated[dimension] = min(units[dimension], pace.per_minute)
+            pace.take(sent.stated[dimension], now_ns)
         if self._learned:
             self._learned = {
                 d: pace for d, pace in self._learned.items() if now_ns - pace.needed_ns < MINUTE_NS
@@ -192,9 +186,10 @@ class ProviderLimit:
         del self.in_flight[sent]
         self.slots.busy -= 1
         self._coming_output -= sent.units[OUTPUT_TOKENS]
-        if used is not None:
-            for dimension, pace in self._stated_paces.items():
-                pace.correct(used[dimension] - sent.units[dimension])
+        if used is not None or not sent.is_accepted:
+            for dimension, units in sent.stated.items():
+                pace = self._paces[dimension]
+                pace.correct(min((used or (1, 0, 0, 0))[dimension], pace.per_minute) - units)
 
     def _observe(self, sent: Sent, count: Count, now_ns: int) -> None:
         if (limit := self._reported.get(count.name)) is None:
@@ -214,8 +209,8 @@ class ProviderLimit:
         self.breaker.on_accepted(now_ns)
         if sent.number > self._sent_before_refusal:
             self._refused_calls = 0
-            for pace in self._learned.values():
-                pace.on_accepted(now_ns)
+            for dimension, pace in self._learned.items():
+                pace.on_accepted(sent.units[dimension], now_ns)
 
     def _refund(self, sent: Sent, answer: Answer) -> None:
         self._accepted = list(map(sub, self._accepted, sent.units))
@@ -224,13 +219,17 @@ class ProviderLimit:
             if sent.number > limit.observed and sent.units[limit.dimension] <= limit.limit:
                 limit.refund(sent.units[limit.dimension])
         if answer.verdict == "rejected":  # A call that can never fit must not delay the others.
-            _refund_tokens(self._stated_paces, sent)
-            _refund_tokens(self._learned, sent)
+            self._refund_learned(sent)
+
+    def _refund_learned(self, sent: Sent) -> None:
+        if (pace := self._learned.get(TOKENS)) is not None:
+            pace.correct(-min(sent.units[TOKENS], pace.per_minute))
 
     def _on_limited(self, sent: Sent, answer: Answer, now_ns: int, *, was_predicted: bool) -> None:
         self._refused_calls += not sent.is_retry
         if self._is_own_fault(sent, answer):
-            _refund_tokens(self._learned, sent)
+            sent.is_own_fault = True
+            self._refund_learned(sent)
             return
         is_new = sent.number > self._sent_before_refusal
         if is_new:
@@ -281,9 +280,3 @@ class ProviderLimit:
         until_ns = now_ns + min(MINUTE_NS, answer.retry_after_ms * NS_PER_MS)
         if until_ns > self._paused_until_ns:
             self._pause, self._paused_until_ns = shortage, until_ns
-
-
-def _refund_tokens(paces: Mapping[int, Pace], sent: Sent) -> None:
-    for dimension, pace in paces.items():
-        if dimension != REQUESTS:
-            pace.correct(-sent.units[dimension])

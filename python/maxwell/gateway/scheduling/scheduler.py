@@ -100,9 +100,11 @@ class RateScheduler:
                 self._offer(limit, self.power, now_ns)
             else:
                 while limit.queue.calls and (call := limit.next_call(now_ns)) is not None:
-                    self._resume(call, now_ns)
+                    if not self._resume(call, now_ns):
+                        break
         while self.power is not None and (call := self.power.next_call(now_ns)) is not None:
-            self._resume(call, now_ns)
+            if not self._resume(call, now_ns):
+                break
             self._offer(call.limit, self.power, now_ns)
 
     def may_start(self, batch: str, active: int, now_ns: int) -> bool:
@@ -144,11 +146,13 @@ class RateScheduler:
             limit.binding = limit.queue.shortage = power.shortage
         power.offer(limit, call, now_ns)
 
-    def _resume(self, call: QueuedCall, now_ns: int) -> None:
+    def _resume(self, call: QueuedCall, now_ns: int) -> bool:
+        """Returns false if the call is held again, because its job has read a later time."""
         self.release(call)
         call.limit.held_ns, call.has_won = now_ns, True
         call.limit.queue.on_served(now_ns)
         call.job.resume(call)
+        return call not in call.limit.queue.calls
 
     def _refresh(self, now_ns: int) -> None:
         self._refresh_at_ns = now_ns + _REFRESH_NS
