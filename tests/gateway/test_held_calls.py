@@ -1,13 +1,17 @@
 """A worker holds and retries calls that the provider has declined, and no others."""
 
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
+from urllib.parse import urlsplit
 
 import pytest
 
 from maxwell.gateway import call_demand
+from maxwell.gateway.handle import Gateway
+from maxwell.gateway.model_servers.call_share import CallShare
 from maxwell.gateway.scheduling import job_calls
 from maxwell.records.model_bill import total
 from support.program import HANG_S
@@ -87,7 +91,7 @@ def test_permanent_error_is_passed_on_and_recorded(api, kind):
         billed = bill(s)
     assert (len(sent(s)), billed.failed, billed.delayed) == (3, 1, 0)
     assert status >= 400
-    assert billed.error.startswith(f"{status} ")
+    assert re.fullmatch(rf"{status} \w+", billed.error)
 
 
 @pytest.mark.parametrize("style", ["openai", "anthropic", "gemini", "azure"])
@@ -118,6 +122,24 @@ def test_unreachable_provider_is_awaited_only_if_it_has_answered():
             reply = pool.submit(s.call, "chat", maximum=300)
             wait_until(lambda: reply.done() or any(one.is_deferred for one in s.records()))
         assert reply.result().status_code == 200
+
+
+def test_each_attempt_closes_its_own_meter_of_a_local_server(monkeypatch):
+    closed, close, start = [], CallShare.close, Gateway.start
+
+    def start_metered(gateway, environ):
+        local = {name: environ[name] for name in ("OLLAMA_HOST", "MAXWELL_TARIFF")}
+        return start(gateway, local, [urlsplit(local["OLLAMA_HOST"]).netloc], 10_000)
+
+    monkeypatch.setattr(CallShare, "close", lambda share: closed.append(share) or close(share))
+    monkeypatch.setattr(Gateway, "start", start_metered)
+    with session(None, wait_max_s=LONG_S) as s, ThreadPoolExecutor() as pool:
+        s.provider.traffic.fail("overload")
+        reply = pool.submit(s.call, "ollama-v1", maximum=30)
+        wait_until(lambda: any(one.is_deferred for one in s.records()))
+        with s.provider.refusing_connections():
+            assert reply.result().status_code == 502
+    assert len(closed) == len(set(closed)) > 0
 
 
 def test_zero_wait_passes_refusals_through():

@@ -110,3 +110,16 @@ def test_any_response_is_read(headers, text):
     assert all(0 <= one.remaining <= one.limit and one.reset_ms >= 0 for one in answer.counts)
     assert error_summary(429, text).isprintable()
     assert header_timeout_s(headers) > 0
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "summary"),
+    [
+        (400, error(code="invalid_prompt", message="my secret"), "400 invalid_prompt"),
+        (429, error(code=429, status="RESOURCE_EXHAUSTED"), "429 RESOURCE_EXHAUSTED"),
+        (500, "secret: cannot parse", "500"),
+        (200, error(type="my secret"), "the response failed"),
+    ],
+)
+def test_summary_omits_the_message(status, text, summary):
+    assert error_summary(status, text) == summary

@@ -347,3 +347,16 @@ def test_half_used_daily_limit_does_not_hold_a_batch_back():
         crowd.limiter.admit(UNIX_S, input_tokens=1, output_max=None)
     run_batch(crowd, endless(50), until_s=10)
     assert len(crowd.running) == 50
+
+
+def test_headers_that_hide_a_shorter_window_do_not_cause_constant_refusals():
+    class PerSecond(Limiter):
+        def _headers(self, now_s):
+            stated = {"x-ratelimit-limit-requests": "240", "x-ratelimit-reset-requests": "1s"}
+            return super()._headers(now_s) | stated
+
+    crowd = Crowd(PerSecond("openai", requests=4, window_s=1))
+    agents = crowd.start(endless(20))
+    crowd.run(30)
+    assert calls(agents) > 90
+    assert crowd.refused_share(since_s=5) < 0.15

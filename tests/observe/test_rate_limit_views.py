@@ -1,6 +1,5 @@
 """Describes held calls in lists, bills, spans and metrics."""
 
-import pytest
 from msgspec.structs import replace
 
 from maxwell.api.batch_totals import with_batch_totals
@@ -75,23 +74,6 @@ def test_only_failures_are_reported_with_the_last_error():
     assert "429" not in exit_status_text(ended)
     for failed in (replace(ended, exit_code=1), replace(BATCH, models=models)):
         assert exit_status_text(failed).endswith("; last model error: 429 insufficient_quota")
-
-
-@pytest.mark.parametrize(
-    ("fields", "stored"),
-    [
-        ({"status": 400, "error": "400 invalid_prompt: my secret"}, "400 invalid_prompt"),
-        ({"status": 500, "error": "500 cannot parse: my secret"}, "500"),
-        ({"status": 200, "error": "cannot parse my secret"}, "the response failed"),
-        ({"error": "127.0.0.1:9: connection refused"}, "127.0.0.1:9: connection refused"),
-        (
-            {"refused": True, "error": "waited; the provider's last error was 503 busy: my secret"},
-            "waited; the provider's last error was 503 busy",
-        ),
-    ],
-)
-def test_providers_message_is_not_stored(fields, stored):
-    assert CallRecord(provider="openai", model="m", **fields).stored_error == stored
 
 
 def test_declined_attempt_is_not_listed():

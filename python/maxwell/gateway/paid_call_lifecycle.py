@@ -245,7 +245,6 @@ class Call:
         self._record = replace(self._record, error=text)
 
     def _on_error_reply(self, reply: Response, text: str, *, is_billed: bool) -> None:
-        text = self._upstream.redactor.text(text)  # Before it is shortened.
         answer = read_error(
             reply.status, reply.headers, text, self._demand.counted_input(), time.time()
         )

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.rate_limit_ipc import Verdict
 
 ERROR_BYTES_MAX: Final = 8_192
-_MESSAGE_LENGTH_MAX: Final = 300
+_CODE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,63}")
 _DIGITS_MAX: Final = 15
 _NEVER_MS: Final = 86_400_000
 """Azure asks for a wait of a day if a request can never fit."""
@@ -111,17 +111,13 @@ def read_error(
 
 
 def error_summary(status: int, text: str) -> str:
-    """Returns one short line that describes an error, without the start of an HTML page."""
-    text = text[:ERROR_BYTES_MAX]
+    """Returns an error's status and code. Its message is left out, as it can quote a prompt."""
     value = decode(text.encode(errors="replace"))
     payload = as_object(value) or as_object(next(iter(as_objects(value)), None))
     error = as_object(payload.get("error")) or payload
-    message = as_text(error.get("message")) or as_text(payload.get("error"))
-    kind = next(filter(None, (as_text(error.get(key)) for key in ("code", "status", "type"))), "")
-    summary = f"{kind}: {message}" if kind and message else message or kind
-    summary = " ".join((summary or ("" if "<" in text[:16] else text)).split())
-    summary = "".join(filter(str.isprintable, summary[:_MESSAGE_LENGTH_MAX]))
-    return f"{status} {summary}".strip() if status >= 300 else summary
+    codes = (as_text(error.get(key)) for key in ("code", "status", "type", "__type"))
+    code = next(filter(_CODE.fullmatch, codes), "")
+    return f"{status} {code}".strip() if status >= 300 else code or "the response failed"
 
 
 def _verdict(status: int, text: str) -> Verdict:

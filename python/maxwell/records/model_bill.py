@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import reduce
 from operator import add, attrgetter
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
@@ -34,10 +33,6 @@ _LABEL_SEPARATOR: Final = "; "
 _LABEL_LENGTH_MAX: Final = 120
 _LABELS_MAX: Final = 8
 """Limit on the labels of a `cost_source`, which quote names that a job or a provider chooses."""
-_ERROR_CODE: Final = re.compile(r"(?:[0-9]{3}(?: |$))?(?:[A-Za-z][\w.-]{0,63}(?:: |$))?", re.ASCII)
-_LAST_ERROR: Final = "; the provider's last error was "
-_CONNECTION_ERRORS: Final = ("connection to ", "timed out waiting for ")
-"""The starts of the gateway's own errors, which can follow the provider's status."""
 
 
 def is_local_server(energy_source: str) -> bool:
@@ -75,16 +70,6 @@ def omitted_costs(cost_source: str) -> list[str]:
     """Returns the costs that a bill with this `cost_source` leaves out."""
     labels = cost_labels(cost_source)
     return [label.removeprefix(_OMISSION) for label in labels if label.startswith(_OMISSION)]
-
-
-def _error_code(error: str) -> str:
-    """Returns the status and the code that begin a provider's error.
-
-    >>> _error_code("400 invalid_prompt: cannot parse 'hi'"), _error_code("500 cannot parse 'hi'")
-    ('400 invalid_prompt', '500')
-    """
-    found = _ERROR_CODE.match(error)
-    return "" if found is None else found[0].rstrip(": ")
 
 
 class Loop(msgspec.Struct, frozen=True, kw_only=True):
@@ -150,7 +135,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     recomputed_microusd: int = 0
     """What that added to the cost."""
     error: str = ""
-    """The provider's status and error, or why the call did not reach it."""
+    """The provider's status and error code, or why the call did not reach it. Never its message."""
     duration_ns: int = 0
     """The time from `started_unix_ns` to the end of the response."""
     tools: tuple[str, ...] = ()
@@ -163,16 +148,6 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The loop that the request continues."""
     traceparent: str = ""
     """The request's W3C trace context, if it is valid. It is exported, but not logged."""
-
-    @property
-    def stored_error(self) -> str:
-        """`error` without the provider's message, which can quote a prompt or a reply."""
-        if not self.error or self.error.startswith(_CONNECTION_ERRORS):
-            return self.error
-        if self.status and not self.refused:
-            return _error_code(self.error) or "the response failed"
-        text, _, last = self.error.partition(_LAST_ERROR)
-        return f"{text}{_LAST_ERROR}{code}" if (code := _error_code(last)) else text
 
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
@@ -334,7 +309,7 @@ class Bill:
                 premium_credits=call.premium_credits,
                 recomputed_tokens=call.recomputed_tokens,
                 recomputed_microusd=call.recomputed_microusd,
-                error=call.stored_error,
+                error=call.error,
             )
         )
 

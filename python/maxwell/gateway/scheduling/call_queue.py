@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from heapq import heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING, Final
@@ -50,6 +51,8 @@ class CallQueue:
         self.calls: Final[dict[QueuedCall, None]] = {}
         self._winners: dict[QueuedCall, None] = {}
         self._backing_off: list[tuple[int, int, QueuedCall]] = []
+        self._arrivals: list[int] = []
+        """The `since_ns` of `calls`, in order. A call that comes back keeps its own."""
         self._numbers = count()
         self._sizes: dict[str, RunningMean] = {}
         self._interval_ns = RunningMean()
@@ -64,7 +67,9 @@ class CallQueue:
 
     def add(self, call: QueuedCall, now_ns: int, *, has_won: bool) -> None:
         """Adds a call, or returns one whose place was kept."""
-        self.calls[call] = None
+        if call not in self.calls:
+            self.calls[call] = None
+            insort(self._arrivals, call.since_ns)
         if call.not_before_ns > now_ns:
             self.remove_bid(call)
             heappush(self._backing_off, (call.not_before_ns, next(self._numbers), call))
@@ -75,7 +80,8 @@ class CallQueue:
 
     def remove(self, call: QueuedCall) -> None:
         """Takes a call out, but lets it go on bidding for its place; see `remove_bid`."""
-        self.calls.pop(call, None)
+        if call in self.calls:
+            del self.calls[call], self._arrivals[bisect_left(self._arrivals, call.since_ns)]
         self._winners.pop(call, None)
         if not self.calls:
             self._served_ns = None
@@ -119,6 +125,9 @@ class CallQueue:
         if self._served_ns is not None:
             self._interval_ns.add(now_ns - self._served_ns)
         self._served_ns = now_ns if self.calls else None
+
+    def longest_wait_ns(self, now_ns: int) -> int:
+        return now_ns - self._arrivals[0] if self._arrivals else 0
 
     def remaining_wait_ns(self, call: QueuedCall, now_ns: int) -> int:
         """Estimates how much longer a call will wait."""

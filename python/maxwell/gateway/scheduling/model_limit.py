@@ -122,8 +122,7 @@ class ModelLimit:
         slots, expected = self.room.slots, call.demand.cached_tokens
         if expected and call.delayed_by == "slots":  # Another prompt has had its slot.
             slots.is_eviction_costly = record.cached_tokens < expected - _RESTORED_SLACK_TOKENS
-        oldest = next(iter(self.queue.calls), call)
-        is_overdue = oldest is not call and now_ns - oldest.since_ns >= SLOT_WAIT_NS
+        is_overdue = self.queue.longest_wait_ns(now_ns) >= SLOT_WAIT_NS
         is_outbid = self.queue.bidders.best_score >= _OUTBID_FACTOR * call.offer().score
         # A job that makes several calls at once usually continues none of them.
         may_continue = expected or not call.job.has_calls

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 _STATED_BURST_NS: Final = 6 * NS_PER_S
 _SAMPLE_NS: Final = NS_PER_S
+_TRUSTED_CALLS: Final = 16
 
 
 class Shortage(NamedTuple):
@@ -72,6 +73,7 @@ class ProviderLimit:
         self.latest_refusal = _OVERLOAD
         self.latest_units: Units = (1, 0, 0, 0)
         self._sent_count = self._sent_before_refusal = 0
+        self._was_soon = False
         self._accepted = [0] * len(DIMENSIONS)
         """The totals of the calls that were not refused."""
         self._samples: deque[tuple[int, list[int]]] = deque(maxlen=MINUTE_NS // _SAMPLE_NS)
@@ -83,11 +85,11 @@ class ProviderLimit:
         """Counts jobs whose tariff files state limits, or that have exited. The lowest apply."""
         self._stated_by[stated] += jobs
         self._stated_by = +self._stated_by
-        columns = zip(
-            *((*one.per_minute, one.concurrent_calls) for one in self._stated_by), strict=True
+        rows = [(*one.per_minute, one.concurrent_calls) for one in self._stated_by]
+        *lowest, self._stated_calls = (
+            min((row[column] for row in rows if row[column]), default=0)
+            for column in range(len(DIMENSIONS) + 1)
         )
-        lowest = [min(filter(None, column), default=0) for column in columns]
-        self._stated_calls = lowest.pop() if lowest else 0
         self.configure(self._server_slots)
         self._stated_paces = {d: self._paces[d] for d, limit in enumerate(lowest) if limit}
         for dimension, pace in self._stated_paces.items():
@@ -232,7 +234,11 @@ class ProviderLimit:
             self._refund_learned(sent)
             return
         is_new = sent.number > self._sent_before_refusal
+        # Headers that mislead again so soon do not describe the limit that binds.
+        is_soon = was_predicted and 0 < sent.number - self._sent_before_refusal <= _TRUSTED_CALLS
+        is_misled = is_soon and self._was_soon
         if is_new:
+            self._was_soon = is_soon
             self._sent_before_refusal = self._sent_count
         retry_after_ns = min(MINUTE_NS, answer.retry_after_ms * NS_PER_MS)
         dimension = answer.dimension or REQUESTS
@@ -242,19 +248,20 @@ class ProviderLimit:
             # The estimate of a call's tokens may be too low.
             if count.remaining < 2 * sent.units[count.dimension]
         ]
-        if exhausted:
-            limit = next((one for one in exhausted if one.dimension == dimension), exhausted[0])
-            units, is_mistake = sent.units[limit.dimension], is_new and was_predicted
-            limit.on_refused(units, retry_after_ns, now_ns, is_mistake=is_mistake)
-            shortage = Shortage(DIMENSIONS[limit.dimension], limit.per_minute, "headers")
-        else:
-            # Output is not known in advance, so it is paced by the number of calls.
-            dimension = TOKENS if dimension in {TOKENS, INPUT_TOKENS} else REQUESTS
-            pace, room_ns = self._learn(dimension, now_ns), now_ns + (retry_after_ns or NS_PER_S)
-            pace.on_refused(
-                room_ns, self._accepted[dimension], sent.units[dimension], is_new=is_new
+        limit = next((one for one in exhausted if one.dimension == dimension), None)
+        if (limit := limit or next(iter(exhausted), None)) is not None:
+            dimension = limit.dimension
+            limit.on_refused(
+                sent.units[dimension], retry_after_ns, now_ns, is_mistake=is_new and was_predicted
             )
-            shortage = Shortage(DIMENSIONS[dimension], pace.per_minute, "refusals")
+        # Output is not known in advance, so it is paced by the number of calls.
+        paced = TOKENS if dimension in {TOKENS, INPUT_TOKENS} else REQUESTS
+        if limit is None or (dimension != OUTPUT_TOKENS and (is_misled or paced in self._learned)):
+            pace, room_ns = self._learn(paced, now_ns), now_ns + (retry_after_ns or NS_PER_S)
+            pace.on_refused(room_ns, self._accepted[paced], sent.units[paced], is_new=is_new)
+            shortage = Shortage(DIMENSIONS[paced], pace.per_minute, "refusals")
+        else:
+            shortage = Shortage(DIMENSIONS[dimension], limit.per_minute, "headers")
         if is_new:
             self._pause_for(answer, shortage, now_ns)
 

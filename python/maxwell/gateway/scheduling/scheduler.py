@@ -127,7 +127,6 @@ class RateScheduler:
     def status(self, limit: ModelLimit, now_ns: int) -> RateLimit:
         """Describes a limit."""
         queue, binding = limit.queue, limit.binding
-        oldest = next(iter(queue.calls), None)
         return RateLimit(
             provider=limit.provider,
             model=limit.model,
@@ -135,7 +134,7 @@ class RateScheduler:
             capacity=0 if binding is None else binding.capacity,
             source="" if binding is None else binding.source,
             waiting_calls=len(queue.calls),
-            longest_wait_ms=0 if oldest is None else (now_ns - oldest.since_ns) // NS_PER_MS,
+            longest_wait_ms=queue.longest_wait_ns(now_ns) // NS_PER_MS,
             price_ppm=queue.price_ppm,
             calls_in_flight=len(limit.room.in_flight),
         )

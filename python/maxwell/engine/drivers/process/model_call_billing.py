@@ -387,7 +387,6 @@ class ModelCalls(PurseOwner):
     def _write_event(self, step: CallStep) -> None:
         fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
         del fields["used"], fields["traceparent"]
-        fields["error"] = step.call.stored_error
         if step.call.loop is not None:
             fields["loop"] = msgspec.to_builtins(step.call.loop)
         if step.overrun != NOTHING:
