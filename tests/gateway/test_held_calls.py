@@ -174,7 +174,7 @@ def test_call_that_cannot_wait_gets_a_429_that_sdks_retry(tmp_path, wait_max_s, 
     assert "x-should-retry" not in second.headers
     assert text in second.text
     assert "openai's limit on requests for gpt-4o" in billed.error
-    assert (billed.calls, billed.refused, billed.delayed_by) == (1, 0, "requests")
+    assert (billed.calls, billed.refused, billed.delayed) == (1, 0, wait_max_s > 0)
 
 
 def test_call_whose_client_has_gone_is_never_sent(tmp_path):
@@ -185,7 +185,7 @@ def test_call_whose_client_has_gone_is_never_sent(tmp_path):
             client.request("POST", "/openai/v1/chat/completions", body, dict(s.http.headers))
             wait_until(lambda: is_held(s))
         wait_until(lambda: s.records("refused"))
-    assert len(sent(s)) == 1
+        assert (len(sent(s)), bill(s).error) == (1, "")
 
 
 def test_job_that_ends_with_calls_waiting_pays_nothing_for_them(tmp_path):

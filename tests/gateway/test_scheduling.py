@@ -282,9 +282,13 @@ def test_batch_starts_as_many_jobs_as_the_limit_carries(style, limits):
     assert durations_s[0] < 1.1 * durations_s[1]
 
 
-def test_batch_without_contention_starts_quickly():
-    crowd = Crowd(Limiter("openai", headers=False))
-    run_batch(crowd, endless(200), until_s=15)
+@pytest.mark.parametrize(
+    ("limits", "tokens", "within_s"),
+    [({"tokens": 10**8}, 2_000, 15), ({}, 50, 15), ({}, 2_000, 240)],
+)
+def test_batch_without_contention_starts_all_of_its_jobs(limits, tokens, within_s):
+    crowd = Crowd(Limiter("openai", **limits))
+    run_batch(crowd, endless(200, tokens), until_s=within_s)
     assert len(crowd.running) == 200
 
 
@@ -360,3 +364,11 @@ def test_headers_that_hide_a_shorter_window_do_not_cause_constant_refusals():
     crowd.run(30)
     assert calls(agents) > 90
     assert crowd.refused_share(since_s=5) < 0.15
+
+
+def test_impatient_client_is_told_when_the_limit_has_room():
+    crowd = Crowd(Limiter("openai", requests=1))
+    (agent,) = crowd.start([Agent([(1, 1)] * 3, timeout_s=3)])
+    crowd.run()
+    assert agent.has_finished
+    assert crowd.now_s < 130

@@ -57,7 +57,9 @@ def waiting(name, waited_ms, limit=LIMIT):
 def test_batch_stands_for_its_waiting_jobs():
     listed = with_batch_totals([BATCH, waiting("eval-1", 2_000), waiting("eval-2", 4_000)])
     (notice,) = wait_notices(listed).values()
-    assert notice == f"eval is waiting for {NAMED}: 3 calls queued for up to 4.0 s, price 2.000"
+    assert (
+        notice == f"eval is waiting for {NAMED}: 3 calls queued, the oldest for 4.0 s, price 2.000"
+    )
     text = explain_batch(listed[0])
     assert f"2 model calls are waiting. The oldest has waited 4.0 s for {NAMED}." in text
 

@@ -125,6 +125,16 @@ class CallWait:
             premium_credits=self._premium_credits,
         )
 
+    def abandoned(self, record: CallRecord) -> CallRecord:
+        """Returns the record of a call that does not wait any longer."""
+        record = replace(record, refused=True, is_deferred=True)
+        record = self.annotate(record) if self.may_wait else record
+        return (
+            record
+            if is_disconnected(self._request)
+            else replace(record, error=self.refusal().message)
+        )
+
     def refusal(self) -> Refusal:
         """Returns the 429 for a call that cannot wait any longer."""
         waited_s, limit = time.monotonic() - self._started_s, self.clearance.limit_text
@@ -134,7 +144,7 @@ class CallWait:
         elif waited_s >= self._wait_max_s:
             text += ", which is all that --model-wait-max allows"
         else:
-            text += "; a retry keeps its place"
+            text += ", nearly the client's timeout; a retry keeps its place"
         if self.error:
             text += f"; the provider's last error was {self.error}"
         refusal = Refusal("busy", text, is_recorded=True)

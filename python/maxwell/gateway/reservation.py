@@ -8,7 +8,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from maxwell.gateway.call_demand import SHARE_TOKENS_MIN
 from maxwell.gateway.cost_bounds import CostBound
@@ -121,10 +120,8 @@ class Reserver:
                 purse, most, bound.amount(shortest), record, mode, enough, useful, wait
             )
             if wait.clearance.limit_text:
-                refusal = wait.refusal()
-                record = replace(record, refused=True, is_deferred=True, error=refusal.message)
-                await budget_client.refused(wait.annotate(record))
-                raise refusal
+                await budget_client.refused(wait.abandoned(record))
+                raise wait.refusal()
             if granted.amount is None:
                 reason = granted.reason
                 continue

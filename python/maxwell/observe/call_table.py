@@ -68,8 +68,10 @@ def _span(ns: int) -> str:
 def _notes(call: ModelCall) -> list[str]:
     failure = f"HTTP {call.error or call.status}" if call.status >= 400 else call.error
     refusal = "told to retry (HTTP 429)" if call.is_deferred else "refused"
+    is_abandoned = call.is_deferred and not (call.reason or call.error)
     notes = (
-        (call.refused, f"{refusal}: {call.reason or 'out of funds'}"),
+        (is_abandoned, "its client left while it waited"),
+        (call.refused and not is_abandoned, f"{refusal}: {call.reason or 'out of funds'}"),
         (call.failed, f"failed ({failure})" if failure else "failed"),
         (call.delayed_by and not call.refused, f"waited for {delay_cause(call.delayed_by)}"),
         (call.retries, retries_text(call.retries)),

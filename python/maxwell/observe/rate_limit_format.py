@@ -43,7 +43,7 @@ def queue_text(limit: RateLimit) -> str:
     if not limit.waiting_calls:
         return "no call is waiting"
     text = f"{format_count(limit.waiting_calls, 'call')} queued"
-    text += f" for up to {seconds(limit.longest_wait_ms / 1e3)}"
+    text += f", the oldest for {seconds(limit.longest_wait_ms / 1e3)}"
     return f"{text}, price {price(limit.price_ppm)}" if limit.price_ppm else text
 
 

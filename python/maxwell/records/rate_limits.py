@@ -26,7 +26,7 @@ def limit_text(kind: str, provider: str, model: str) -> str:
     if kind == "power":
         return "the cap on model power"
     if kind == "overload":
-        return f"{provider} to recover from an overload or outage of {model}"
+        return f"the end of an overload or outage of {model} at {provider}"
     if kind == "slots":
         return f"a free slot for {model}"
     return f"{provider}'s limit on {kind.replace('_', ' ') or 'requests'} for {model}"

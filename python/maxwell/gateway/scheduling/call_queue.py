@@ -129,12 +129,14 @@ class CallQueue:
     def longest_wait_ns(self, now_ns: int) -> int:
         return now_ns - self._arrivals[0] if self._arrivals else 0
 
-    def remaining_wait_ns(self, call: QueuedCall, now_ns: int) -> int:
-        """Estimates how much longer a call will wait."""
-        waited_ns = now_ns - call.since_ns
-        ahead = len(self._winners) if call.has_won else len(self._winners) + len(self.bidders)
-        interval_ns = self._interval_ns.value
-        left_ns = ahead * interval_ns - (0 if call.has_won else waited_ns)
-        if self._served_ns is None or now_ns - self._served_ns > 2 * interval_ns + NS_PER_S:
+    def remaining_wait_ns(self, call: QueuedCall, room_in_ns: int | None, now_ns: int) -> int:
+        """Estimates how much longer a call will wait, given when one will fit, if that is known."""
+        waited_ns, interval_ns = now_ns - call.since_ns, self._interval_ns.value
+        left_ns = (len(self._winners) - (call in self._winners)) * interval_ns
+        if not call.has_won:
+            left_ns = left_ns + max(0, len(self.bidders) * interval_ns - waited_ns)
+        if room_in_ns is not None:
+            left_ns += room_in_ns
+        elif self._served_ns is None or now_ns - self._served_ns > 2 * interval_ns + NS_PER_S:
             left_ns = max(left_ns, 2 * waited_ns)  # The queue is not moving.
         return max(left_ns, call.not_before_ns - now_ns)

@@ -145,14 +145,18 @@ class ReportedLimit:
     def per_minute(self) -> int:
         return self.limit * MINUTE_NS // self._window_ns
 
-    def has_room(self, units: int, now_ns: int) -> bool:
-        """Returns whether a call fits. One that exceeds the limit needs all of it."""
-        needed_ns = self._time_ns(units)
+    def room_at_ns(self, units: int, now_ns: int) -> int:
+        """Returns when a call will fit.
+
+        Only the provider can say whether one that seems too large is, so none waits for that.
+        """
+        if units > self.limit:
+            return now_ns
+        needed_ns, paced_ns = self._time_ns(units), now_ns
         if now_ns < self._careful_until_ns:
-            if self._pace is not None and now_ns < self._pace.free_at_ns:
-                return False
             needed_ns += self._window_ns * self._margin_ppm // PPM
-        return now_ns - self._empty_at_ns >= min(needed_ns, self._window_ns)
+            paced_ns = now_ns if self._pace is None else self._pace.free_at_ns
+        return max(paced_ns, self._empty_at_ns + min(needed_ns, self._window_ns))
 
     def load_ppm(self, now_ns: int) -> int:
         """Returns the recent use as a part of the refill; all of it if half the limit is gone."""
@@ -230,6 +234,8 @@ class ReportedLimit:
         elif is_long or 4 * deficit >= count.limit:  # This holds only for a token bucket.
             window_ns = min(reset_ns * count.limit // deficit, _DAY_NS if is_long else MINUTE_NS)
             self._window_ns = max(window_ns, self._reset_ns_max)
+        if abs(self._window_ns - MINUTE_NS) < MINUTE_NS // 8:
+            self._window_ns = MINUTE_NS
 
     def _time_ns(self, units: int) -> int:
         return units * self._window_ns // self.limit

@@ -125,7 +125,7 @@ class JobCalls:
             return
         limit = call.limit
         wait_ns = max(
-            NS_PER_S, min(RETRY_AFTER_NS_MAX, limit.queue.remaining_wait_ns(call, now_ns))
+            NS_PER_S, min(RETRY_AFTER_NS_MAX, self._scheduler.remaining_wait_ns(call, now_ns))
         )
         self._scheduler.release(call)
         self._release(call)

@@ -34,6 +34,10 @@ class PowerCap:
         self._pace = Pace(power_mw * _UJ_PER_MW_MINUTE, _BURST_NS)
         self._offered: dict[ModelLimit, QueuedCall] = {}
 
+    @property
+    def free_at_ns(self) -> int:
+        return self._pace.free_at_ns
+
     def has_room(self, now_ns: int) -> bool:
         return now_ns >= self._pace.free_at_ns
 

@@ -17,7 +17,7 @@ from maxwell.gateway.rate_limit_ipc import (
 from maxwell.gateway.scheduling.gauges import MINUTE_NS, LearnedPace, Mark, Pace, ReportedLimit
 from maxwell.gateway.scheduling.outages import OutageBreaker
 from maxwell.gateway.scheduling.slots import Slots
-from maxwell.units import NS_PER_MS, NS_PER_S
+from maxwell.units import NS_PER_MS, NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from maxwell.gateway.rate_limit_ipc import Answer, Count, StatedLimits
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 _STATED_BURST_NS: Final = 6 * NS_PER_S
 _SAMPLE_NS: Final = NS_PER_S
 _TRUSTED_CALLS: Final = 16
+_RECENT_NS: Final = 5 * NS_PER_S
+_GUESSED_TOKENS_PER_MINUTE: Final = 4_000_000
+"""Stands in for a limit that is not reported."""
 
 
 class Shortage(NamedTuple):
@@ -120,9 +123,7 @@ class ProviderLimit:
         if self.slots.count and not self.slots.has_room(now_ns):
             return Shortage("slots", self.slots.count, "server")
         for limit in self._reported.values():
-            size = units[limit.dimension]
-            # Only the provider can say whether a call is too large, so others must not wait for it.
-            if size <= limit.limit and not limit.has_room(size, now_ns):
+            if limit.room_at_ns(units[limit.dimension], now_ns) > now_ns:
                 return Shortage(DIMENSIONS[limit.dimension], limit.per_minute, "headers")
         for dimension, pace in self._learned.items():
             if now_ns < pace.free_at_ns:
@@ -130,9 +131,24 @@ class ProviderLimit:
                 return Shortage(DIMENSIONS[dimension], pace.per_minute, "refusals")
         return None
 
+    @property
+    def is_reported(self) -> bool:
+        """Whether the provider's responses state any limit."""
+        return bool(self._reported)
+
+    def room_at_ns(self, units: Units, now_ns: int) -> int:
+        """Returns when the limits on requests and tokens will have room for a call."""
+        paces = (*self._stated_paces.values(), *self._learned.values())
+        reported = (one.room_at_ns(units[one.dimension], now_ns) for one in self._reported.values())
+        return max(now_ns, self._paused_until_ns, *(pace.free_at_ns for pace in paces), *reported)
+
     def load_ppm(self, now_ns: int) -> int:
-        """Returns how much of the busiest reported limit is in use."""
-        return max((limit.load_ppm(now_ns) for limit in self._reported.values()), default=0)
+        """Returns how much of the busiest limit is in use; never all of it if none is reported."""
+        if self._reported:
+            return max(limit.load_ppm(now_ns) for limit in self._reported.values())
+        since_ns, accepted = self._sample_since(now_ns - _RECENT_NS)
+        tokens = (self._accepted[TOKENS] - accepted[TOKENS]) * (now_ns - since_ns <= _RECENT_NS)
+        return min(PPM - 1, tokens * MINUTE_NS * PPM // (_RECENT_NS * _GUESSED_TOKENS_PER_MINUTE))
 
     def on_sent(self, job: int, units: Units, now_ns: int, *, is_retry: bool) -> Sent:
         """Counts a call that starts."""
@@ -278,10 +294,13 @@ class ProviderLimit:
 
     def _learn(self, dimension: int, now_ns: int) -> LearnedPace:
         if dimension not in self._learned:
-            recent = (one for one in self._samples if now_ns - one[0] <= MINUTE_NS)
-            since_ns, accepted = next(recent, self._samples[-1])
+            since_ns, accepted = self._sample_since(now_ns - MINUTE_NS)
             self._learned[dimension] = LearnedPace(since_ns, accepted[dimension])
         return self._learned[dimension]
+
+    def _sample_since(self, time_ns: int) -> tuple[int, list[int]]:
+        """Returns the first totals from a time on, or else the last. A call must have been sent."""
+        return next((one for one in self._samples if one[0] >= time_ns), self._samples[-1])
 
     def _pause_for(self, answer: Answer, shortage: Shortage, now_ns: int) -> None:
         until_ns = now_ns + min(MINUTE_NS, answer.retry_after_ms * NS_PER_MS)

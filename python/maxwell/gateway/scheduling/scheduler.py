@@ -89,6 +89,16 @@ class RateScheduler:
         if self.power is not None:
             self.power.withdraw(call)
 
+    def remaining_wait_ns(self, call: QueuedCall, now_ns: int) -> int:
+        """Estimates how much longer a held call will wait."""
+        limit, room_in_ns = call.limit, None
+        if limit.binding is not None and limit.binding.kind not in {"slots", "overload"}:
+            room_at_ns = limit.room.room_at_ns(limit.units(call, now_ns), now_ns)
+            room_in_ns = (
+                max(room_at_ns, 0 if self.power is None else self.power.free_at_ns) - now_ns
+            )
+        return limit.queue.remaining_wait_ns(call, room_in_ns, now_ns)
+
     def run(self, now_ns: int) -> None:
         """Resumes the calls for which there is room."""
         if now_ns >= self._refresh_at_ns and (self.jobs or self.windows):

@@ -17,6 +17,8 @@ FIRST_JOBS: Final = 16
 _DOUBLING_NS: Final = 3 * NS_PER_S
 _JOBS_PER_S_MAX: Final = 16
 _CAUTIOUS_DOUBLING_NS: Final = 30 * NS_PER_S
+_BLIND_DOUBLING_NS: Final = 75 * NS_PER_S
+"""A limit that is not reported shows only a minute after it has been exceeded."""
 _CAUTIOUS_NS: Final = 120 * NS_PER_S
 """For this long after a limit has been busy, the window grows slowly."""
 _BUSY_PPM: Final = PPM // 4
@@ -59,7 +61,9 @@ class StartWindow:
             return not active
         if (active + 1) * _SCALE > self._jobs:
             is_cautious = now_ns < self._cautious_until_ns
-            doubling_ns = _CAUTIOUS_DOUBLING_NS if is_cautious else _DOUBLING_NS
+            is_blind = not all(limit.room.is_reported for limit in self._limits)
+            cautious_ns = _BLIND_DOUBLING_NS if is_blind else _CAUTIOUS_DOUBLING_NS
+            doubling_ns = cautious_ns if is_cautious else _DOUBLING_NS
             jobs = max(self._jobs, FIRST_JOBS * _SCALE // 2)
             per_s = min(jobs * NS_PER_S // doubling_ns, _JOBS_PER_S_MAX * _SCALE)
             self._jobs += per_s * elapsed_ns // NS_PER_S
