@@ -142,7 +142,9 @@ class DemandEstimate:
     def _output_max(self) -> int:
         """Guesses the maximum that will be sent, which depends on the funds that the call gets."""
         stated, sent_max = self._parsed.output_tokens, self._facts.sent_max
-        return min(stated, sent_max or stated) if stated else min(sent_max, self.rationed_max())
+        if stated or not sent_max:
+            return min(stated or 0, sent_max or stated or 0)
+        return min(sent_max, self.rationed_max())
 
     def _input_tokens(self) -> int:
         prompt, size_bytes, known = self._prompt, self._size_bytes, 0

@@ -32,6 +32,7 @@ _STREAM_RESERVE: Final = 0.1
 _REPLY_RESERVE: Final = 0.25
 """The part of a client's timeout to leave for the provider, which answers a stream sooner."""
 _RESERVE_MAX: Final = 0.6
+_NO_CLEARANCE: Final = Clearance()
 
 
 class Declined(Exception):
@@ -66,7 +67,7 @@ class CallWait:
         self._delay_ns = self._premium_credits = self._price_ppm = 0
         self._delayed_by = self.error = ""
         self._watcher: asyncio.TimerHandle | asyncio.Task[None] | None = None
-        self.clearance = Clearance()
+        self.clearance = _NO_CLEARANCE
 
     @property
     def may_wait(self) -> bool:

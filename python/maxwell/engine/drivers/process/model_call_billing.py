@@ -49,6 +49,11 @@ if TYPE_CHECKING:
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
+_RARE_FIELDS: Final = (
+    "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
+    "recomputed_microusd", "error",
+)  # fmt: skip
+"""The fields that events omit unless they are set."""
 
 
 class CallContext(PurseAccess, Protocol):
@@ -387,6 +392,9 @@ class ModelCalls(PurseOwner):
     def _write_event(self, step: CallStep) -> None:
         fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
         del fields["used"], fields["traceparent"]
+        for name in _RARE_FIELDS:
+            if not fields[name]:
+                del fields[name]
         if step.call.loop is not None:
             fields["loop"] = msgspec.to_builtins(step.call.loop)
         if step.overrun != NOTHING:
