@@ -130,7 +130,7 @@ def exit_status_text(process: Process) -> str:
 def explain_batch(batch: Process) -> str:
     """Describes a batch's progress, its bill and the waits of its model calls."""
     bill = "; ".join([bill_text(batch), *delay_parts(total(batch.models))])
-    return "\n".join([batch_summary(batch), bill, *wait_lines(batch.call_wait), ""])
+    return "\n".join([exit_status_text(batch), bill, *wait_lines(batch.call_wait), ""])
 
 
 def bill_text(process: Process) -> str:
