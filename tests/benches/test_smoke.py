@@ -43,10 +43,11 @@ BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in
 
 TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
+VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["active_agents", "agents", "batch"]
+    names = ["active_agents", "agents", "batch", "call_replay"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
@@ -76,7 +77,7 @@ def test_bench_runs_and_prints_result_lines(path: Path) -> None:
         assert isinstance(result["ok"], bool)
         has_target = result["target"] is not None or "minimum" in result
         assert has_target or result["ok"], "report-only lines are always ok"
-        if result["target"] is not None and path.stem != "heat_scenarios":  # simulated time
+        if result["target"] is not None and path.stem not in VIRTUAL_TIME:
             assert result["unit"] not in TIME_UNITS or "target_times_peer" in result, result
     names = [result["bench"] for result in results]
     assert len(names) == len(set(names)), "each figure has one name"

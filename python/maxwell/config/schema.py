@@ -456,3 +456,10 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
     def income_shares_ppm(self) -> dict[str, int]:
         """Nonzero income shares, by account name."""
         return {a.name: a.income_share_ppm for a in self.accounts if a.income_share_ppm}
+
+
+def mark_default_funds(config: ProcessConfig) -> ProcessConfig:
+    """Sets `has_default_funds` for a command that is not refilled and starts with the default."""
+    is_refilled = config.top_up or config.default_budget_uj
+    is_default = config.command and config.funds_uj == FUNDS_UJ_DEFAULT and not is_refilled
+    return msgspec.structs.replace(config, has_default_funds=True) if is_default else config

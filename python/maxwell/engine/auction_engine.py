@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
 from maxwell.config.cores import check_cores
+from maxwell.config.schema import mark_default_funds
 from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, cell_configs, derived_key
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import CAPABILITIES, driver_name
@@ -21,7 +22,6 @@ from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.idle_jobs import IdleJobs
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
-from maxwell.engine.core.spending_limits import mark_default_funds
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE, WorkDir, child_environment
 from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess, Withdrawn
 from maxwell.engine.drivers.wasm.calibration import check_idle_power

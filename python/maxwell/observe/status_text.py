@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
-from maxwell.records.model_bill import total
-from maxwell.records.rate_limits import limit_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,6 +63,9 @@ def active_label(process: Process) -> str:
 
 def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
+    from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
+    from maxwell.records.rate_limits import limit_text
+
     names: dict[str, list[str]] = {}
     batches: list[tuple[str, str]] = []
     limits: dict[str, RateLimit] = {}
@@ -97,6 +97,8 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
 
 def model_error_suffix(process: Process) -> str:
     """Returns a clause with the last error of a failed job's or batch's model calls, if any."""
+    from maxwell.records.model_bill import total
+
     has_failed = process.outcome != "finished" or process.exit_code
     if process.batch:
         has_failed = process.batch.failed

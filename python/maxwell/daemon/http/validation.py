@@ -18,7 +18,7 @@ from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_options import FILE_KEYS
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.node import image_process_name
-from maxwell.config.schema import AccountConfig
+from maxwell.config.schema import AccountConfig, mark_default_funds
 from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
@@ -30,7 +30,6 @@ from maxwell.daemon.rpc.messages import (
     Submit,
     SubmittedReward,
 )
-from maxwell.engine.core.spending_limits import mark_default_funds
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
 from maxwell.units import PPM, parse_cost_microusd, parse_daily_cost_microusd, parse_energy_uj

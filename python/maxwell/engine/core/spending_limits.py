@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.config.schema import FUNDS_UJ_DEFAULT
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.config import NodeConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
 
@@ -45,13 +44,6 @@ def budget_used(budget_uj: int, reserve_uj: int) -> ExitStatus:
         f"used {format_energy(budget_uj - reserve_uj)} of its {format_energy(budget_uj)} budget "
         "(the rest is reserved for shutdown)"
     )
-
-
-def mark_default_funds(config: ProcessConfig) -> ProcessConfig:
-    """Sets `has_default_funds` for a command that is not refilled and starts with the default."""
-    is_refilled = config.top_up or config.default_budget_uj
-    is_default = config.command and config.funds_uj == FUNDS_UJ_DEFAULT and not is_refilled
-    return replace(config, has_default_funds=True) if is_default else config
 
 
 def taxes_erasure(entry: ProcessEntry, node: NodeConfig) -> bool:
