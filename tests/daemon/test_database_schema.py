@@ -13,7 +13,7 @@ from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
     2: "3d87447f013de642",
-    3: "3d9b946bbfb42b60",
+    3: "239fac025fd9bb81",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

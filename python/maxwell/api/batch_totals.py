@@ -26,6 +26,7 @@ def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:
         call_wait=oldest and replace(oldest, calls=sum(wait.calls for wait in waits)),
         energy_uj=sum(part.energy_uj for part in parts),
         used_uj=sum(part.used_uj for part in parts),
+        bits_q32=sum(part.bits_q32 for part in parts),
         paid_credits=sum(part.paid_credits for part in parts),
         earned_credits=sum(part.earned_credits for part in parts),
         models=tuple(Bill(model for part in parts for model in part.models).models()),

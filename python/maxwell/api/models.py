@@ -26,6 +26,7 @@ from maxwell.records.heat_view import HeatView
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.states import Outcome, ProcessState
+from maxwell.records.task_results import TaskList
 
 API: Final = "/v1"
 """Path prefix of the API."""
@@ -66,6 +67,12 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     has_default_parallel: bool = False
     """Whether `parallel` is only an upper bound. A batch with a dollar limit then starts its jobs
     as the model provider has room."""
+    tasks: TaskList | None = None
+    """Runs `process` as a batch with one job for each row."""
+    is_retry: bool = False
+    """Whether to run the unsuccessful tasks of the finished batch that `process` names."""
+    withheld_env: list[str] = []
+    """The variables that the node did not keep for a retry. The node ignores it."""
 
     def __post_init__(self) -> None:
         # Authorization and placement recognize a command by its key, also for an entry point.
@@ -96,6 +103,17 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Jobs that were removed from the queue without starting."""
     failed_indexes: tuple[int, ...] = ()
     """Indexes of the first 1,000 jobs that failed."""
+    earlier_successes: int = 0
+    """The part of `succeeded` that precedes the latest retry."""
+    failures: dict[str, int] = {}
+    """The number of failed jobs for each of up to 20 causes, as a `Cause` or in words."""
+    delays_ns: dict[str, int] = {}
+    """How long ended jobs' calls waited, by the `LimitKind` that last held each, or `funds`."""
+    total_spend_max_microusd: int | None = None
+    columns: tuple[str, ...] = ()
+    """The columns of its task list."""
+    task_bytes: int = 0
+    """The size of that list."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True):

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
+    from maxwell.records.task_results import Task
 
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
@@ -388,6 +389,15 @@ class AsyncProcess(Handle):
         async for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             for call in decoder.feed(data):
                 yield call
+
+    async def tasks(self) -> AsyncIterator[Task]:
+        """Yields the values, outcome and usage of each of a batch's tasks, in order."""
+        from maxwell.client.task_decoder import TaskDecoder
+
+        decoder = TaskDecoder()
+        async for data in self._node.chunks(requests.tasks_path(self.name)):
+            for task in decoder.feed(data):
+                yield task
 
     async def output(
         self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False

@@ -237,6 +237,15 @@ def calls_path(name: str, *, follow: bool) -> str:
     return process_path(name, "/calls?follow=1" if follow else "/calls")
 
 
+def tasks_path(name: str) -> str:
+    return process_path(name, "/tasks")
+
+
+def retry_submission(name: str) -> ApiRequest[Submission]:
+    """Requests the submission that retries a finished batch."""
+    return ApiRequest("GET", process_path(name, "/retry"), Submission)
+
+
 def communicate_path(status: Process) -> str:
     """Returns the URL path from which `communicate` reads a job's log.
 

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from maxwell.api.node_address import Address
+    from maxwell.records.task_results import TaskList
 
 
 class Terms(TypedDict, total=False):
@@ -115,6 +116,12 @@ class Terms(TypedDict, total=False):
 
     If omitted, up to 1,024 do, or under a dollar limit as many as the provider has room for.
     """
+    tasks: TaskList | None
+    """The tasks of a batch, with one job for each row."""
+    total_spend_max: str | None
+    """Limit on the cost of all the batch's model calls, across restarts and retries."""
+    failures_max: int | None
+    """The number of failed jobs in a row that cancels the batch's queued jobs."""
     retries: int | None
     """The maximum number of restarts under the `on-failure` policy."""
     restart: Literal["never", "lost", "on-failure", "always"] | None
@@ -189,6 +196,7 @@ def submission(
         carry=bool(terms.get("carry")),
         masked_files=list(terms.get("masked_files", ())),
         has_default_parallel=has_default_parallel,
+        tasks=terms.get("tasks"),
     )
 
 
@@ -204,7 +212,8 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     environ = {**os.environ, **variables}
     if not is_enabled(terms, "confine"):
         return {**terms, "env": environ}
-    if not any(terms.get(key) for key in ("spend_max", "energy_max", "model_servers")):
+    limits = ("spend_max", "total_spend_max", "energy_max", "model_servers")
+    if not any(terms.get(key) for key in limits):
         return terms
     from maxwell.gateway.environment import with_providers
 

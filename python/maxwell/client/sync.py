@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
+    from maxwell.records.task_results import Task
 
 T = TypeVar("T")
 RESPONSE_TIMEOUT_S: Final = 30.0
@@ -397,6 +398,14 @@ class SyncProcess(Handle):
 
         decoder = CallDecoder(on_gap)
         for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
+            yield from decoder.feed(data)
+
+    def tasks(self) -> Iterator[Task]:
+        """Yields the values, outcome and usage of each of a batch's tasks, in order."""
+        from maxwell.client.task_decoder import TaskDecoder
+
+        decoder = TaskDecoder()
+        for data in self._node.chunks(requests.tasks_path(self.name)):
             yield from decoder.feed(data)
 
     def output(

@@ -400,6 +400,19 @@ JOB_OPTIONS: Final = (
             "under a dollar limit, as many as the provider has room for]", values="count"),
     ),
     JobOption(
+        "total_spend_max", schema=6, read=lambda table, key: table.cost_microusd(key),
+        field="total_spend_max_microusd", workload="command", requires=("count", None),
+        is_grantable=True, pins="always",
+        flag=Flag("--total-spend-max", "COST", BATCHES, "submit",
+            "Limit on the cost of all the batch's model calls, across restarts and retries."),
+    ),
+    JobOption(
+        "failures_max", schema=6, requires=("count", None), is_grantable=True,
+        read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=1_000_000),
+        flag=Flag("--failures-max", "N", BATCHES, "submit",
+            "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
+    ),
+    JobOption(
         "restart", schema=1, is_grantable=True,
         read=lambda table, key: table.choice(key, RESTARTS, default="never"),
         flag=Flag("--restart", "POLICY", BATCHES, "submit",

@@ -65,6 +65,8 @@ def read_process(
         read = option.read
         if read and table.has(option.key) and (value := read(table, option.key)) is not None:
             fields[option.field or option.key] = value
+    if "total_spend_max_microusd" in fields:  # No job may spend more either.
+        fields.setdefault("spend_max_microusd", fields["total_spend_max_microusd"])
     vm, image = _read_vm(table)
     if image and runs_command(table.data) and not fields.get("command"):
         fields["command"] = ENTRY_POINT
@@ -86,6 +88,12 @@ def read_process(
         **fields,
     )
     is_template = keep_template and table.has("parallel")
+    for key in ("total_spend_max", "failures_max"):
+        if table.has(key) and table.has("count") and not is_template:
+            text = f"{key}: requires a batch on a node"
+            table.report_error(
+                key, text, code="MX1009", hint="set parallel, and use `maxwell submit`"
+            )
     config = _read_batch(table, config, BATCH_COUNT_MAX if is_template else COUNT_MAX)
     with table.collecting():
         dirs = read_dirs(table, base_dir, is_command=bool(config.command))

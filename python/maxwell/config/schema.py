@@ -330,6 +330,10 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Number of jobs in a batch template; otherwise 1, because parsing expands the copies."""
     parallel: int | None = None
     """Maximum number of the batch's jobs that are active at once; None outside a batch."""
+    total_spend_max_microusd: int | None = None
+    """Limit on the cost of the whole batch's model calls, across restarts and retries."""
+    failures_max: int = 0
+    """The number of failed jobs in a row that cancels the rest of the batch; 0 for no limit."""
     has_default_parallel: bool = False
     """Whether the submitter left `parallel` to the node, which may then start fewer jobs."""
     batch: str = ""

@@ -81,6 +81,11 @@ def configured_providers(environ: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(_routed(environ))
 
 
+def is_provider_variable(name: str) -> bool:
+    """Returns whether a variable holds a provider's key, or says where to send it."""
+    return name in _ROUTING_VARIABLES or _SDK_SETTING.fullmatch(name) is not None
+
+
 def is_skipped(provider: str, environ: Mapping[str, str]) -> bool:
     """Returns whether the user has asked the gateway to leave a provider's variables unchanged."""
     return provider in _skipped(environ)

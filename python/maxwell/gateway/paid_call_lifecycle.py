@@ -32,6 +32,7 @@ from maxwell.gateway.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.rate_limit_signals import (
     ERROR_BYTES_MAX,
     error_summary,
+    read_blocker,
     read_counts,
     read_error,
 )
@@ -250,6 +251,8 @@ class Call:
         )
         self._demand.token_refusals += answer.dimension in {TOKENS, INPUT_TOKENS}
         self._on_error(answer, error_summary(reply.status, text), is_billed=is_billed)
+        if answer.verdict == "rejected":
+            self._record = replace(self._record, blocker=read_blocker(reply.status, text))
 
     def _on_error_event(self, reply: Response, state: StreamState, *, is_relayed: bool) -> None:
         """Handles an error in a response whose status is 200."""

@@ -6,7 +6,7 @@ import re
 from contextlib import suppress
 from datetime import datetime
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.gateway.json_values import as_object, as_objects, as_text, decode
 from maxwell.gateway.rate_limit_ipc import (
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.gateway.rate_limit_ipc import Verdict
+    from maxwell.records.model_bill import Blocker
 
 ERROR_BYTES_MAX: Final = 8_192
 _CODE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,63}")
@@ -56,6 +57,13 @@ _EXHAUSTED: Final = re.compile(
     r"insufficient.(?:quota|balance|credit|funds)|spend(?:ing)?.(?:limit|cap)|credit.balance"
     r"|available credits|usage.limit|prepayment|current_quota|budget|request too large"
     r'|"quotavalue": ?"0"|perday|context_length'
+)
+_BAD_KEY: Final = re.compile(
+    r"api_key_invalid|api key (?:not valid|expired)|(?:incorrect|invalid) api key|security token"
+)
+_NO_CREDIT: Final = re.compile(
+    r"credit balance is too low|usage limits?\b|spend(?:ing)? (?:limit|cap)|key limit exceeded"
+    r"|budget has been exceeded|available credits"
 )
 _DAILY: Final = re.compile(r"per.day|daily")
 _OVERLOAD: Final = re.compile(r"overload|unavailable|capacity|\b(?:503|529)\b")
@@ -118,6 +126,17 @@ def error_summary(status: int, text: str) -> str:
     codes = (as_text(error.get(key)) for key in ("code", "status", "type", "__type"))
     code = next(filter(_CODE.fullmatch, codes), "")
     return f"{status} {code}".strip() if status >= 300 else code or "the response failed"
+
+
+def read_blocker(status: int, text: str) -> Blocker | Literal[""]:
+    """Returns whether a permanent error means that the key cannot be used, or cannot pay."""
+    text = text[:ERROR_BYTES_MAX].lower()
+    if status == 401 or (status in {400, 403} and _BAD_KEY.search(text)):
+        return "key"
+    if status == 402 or (status in {400, 403} and _NO_CREDIT.search(text)):
+        return "credit"
+    is_spent = status == 429 and _verdict(status, text) == "rejected" and "too large" not in text
+    return "credit" if is_spent else ""
 
 
 def _verdict(status: int, text: str) -> Verdict:

@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
+from maxwell.market.batch_totals import BatchTotals
 from maxwell.market.daily_limits import DailyLimits
 from maxwell.market.double_entry import (
     BURNED,
@@ -58,12 +59,14 @@ class Ledger:
     Attributes:
         grants: the limits and usage of grants and sub-grants.
         daily_limits: the accounts' daily limits on the cost of model calls.
+        batch_totals: the batches' limits on that cost.
         withheld: the credits of adopted accounts and grants that their home node may have spent.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
         self.grants: Final = Allowances()
         self.daily_limits: Final = DailyLimits()
+        self.batch_totals: Final = BatchTotals()
         self.withheld: Final[Counter[str]] = Counter()
         self.rent_paid_credits = 0
         """The rent that this object has posted. It is not stored."""

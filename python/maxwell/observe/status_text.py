@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-
 if TYPE_CHECKING:
     from collections.abc import Iterable
 

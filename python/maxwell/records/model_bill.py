@@ -136,6 +136,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What that added to the cost."""
     error: str = ""
     """The provider's status and error code, or why the call did not reach it. Never its message."""
+    blocker: str = ""
+    """The `Blocker` that the provider's error names, if any."""
     duration_ns: int = 0
     """The time from `started_unix_ns` to the end of the response."""
     tools: tuple[str, ...] = ()
@@ -150,6 +152,10 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The request's W3C trace context, if it is valid. It is exported, but not logged."""
 
 
+Blocker: TypeAlias = Literal["total", "daily", "grant", "credit", "key"]
+"""What stops the calls of other jobs too: a batch's, an account's or a grant's dollar limit, the
+provider's credit, or its rejection of the key.
+"""
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
 
 
@@ -197,6 +203,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         recomputed_tokens: input whose prompt cache was lost while a call waited.
         recomputed_microusd: the part of `cost_microusd` that this added.
         error: the latest error that a client received; of a provider's, the status and code.
+        blocker: the `Blocker` that stopped the job's latest call, if any.
         estimated: number of cancelled calls, whose output tokens are an estimate.
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
@@ -236,6 +243,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     recomputed_tokens: int = 0
     recomputed_microusd: int = 0
     error: str = ""
+    blocker: str = ""
 
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
@@ -245,6 +253,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         """
         sums = dict(zip(_SUMMED, map(add, _summed(self), _summed(later)), strict=True))
         texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
+        texts["blocker"] = later.blocker if later.calls or later.refused else texts["blocker"]
         if is_local_server(self.energy_source) and is_local_server(later.energy_source):
             labels = self.energy_source.split(", ")[1:]
             texts["energy_source"] = labelled_source(later.energy_source, labels)
@@ -254,7 +263,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.structs.replace(self, **sums, **texts)
 
 
-_TEXTS: Final = ("energy_source", "cost_source", "refusal", "delayed_by", "error")
+_TEXTS: Final = ("energy_source", "cost_source", "refusal", "delayed_by", "error", "blocker")
 _SUMMED: Final = tuple(
     name for name in ModelBill.__struct_fields__ if name not in {"provider", "model", *_TEXTS}
 )

@@ -6,6 +6,7 @@ import asyncio
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from msgspec.structs import replace
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
@@ -45,7 +46,9 @@ from maxwell.daemon.http.validation import (
 )
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks, TaskPage
 from maxwell.errors import ConfigError, MaxwellError
+from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -56,6 +59,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
     from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.records.task_results import Task
 
 INPUT_BYTES: Final = 64 << 10
 """Maximum amount of stdin data in flight to a process."""
@@ -166,6 +170,25 @@ class Handlers:
 
     async def calls(self, request: Request) -> Response:
         return await calls_response(request, self.logs)
+
+    async def tasks(self, request: Request) -> Response:
+        """Streams a batch's table."""
+
+        async def page(after: int) -> list[Task]:
+            return (await self._engine.request(GetTasks(_name(request), after), TaskPage)).tasks
+
+        async def lines(tasks: list[Task]) -> AsyncIterator[bytes]:
+            while tasks:
+                yield msgspec.json.Encoder().encode_lines(tasks)
+                tasks = await page(tasks[-1].index)
+
+        return ClosingStreamingResponse(lines(await page(0)), LINES_TYPE, lambda: None)
+
+    async def retry_submission(self, request: Request) -> Response:
+        kept = await self._engine.request(GetRetrySubmission(_name(request)), messages.Text)
+        submission = msgspec.json.decode(kept.text, type=api.Submission)
+        submission.process = (submission.process or {}) | {"name": unqualified_name(_name(request))}
+        return json_response(submission)
 
     async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
         watch = await self._engine.watch(name)
@@ -396,7 +419,7 @@ def _digest(request: Request) -> str:
 
 async def read_submit_body(request: Request) -> api.Submission:
     """Reads a submission and applies the query parameters."""
-    submission = await read_json_body(request, api.Submission)
+    submission = await read_json_body(request, api.Submission, has_tasks=True)
     if "has_default_parallel" in request.query_params:
         submission.has_default_parallel |= _query(request, "submit").flag("has_default_parallel")
     if submission.umask is None and "umask" in request.query_params:

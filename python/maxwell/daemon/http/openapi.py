@@ -14,7 +14,7 @@ from maxwell.api import daily_usage, exec_models
 from maxwell.api import models as api
 from maxwell.daemon.http.responses import JSON_TYPE
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
-from maxwell.records import call_list, rate_limits
+from maxwell.records import call_list, rate_limits, task_results
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def openapi_document() -> dict[str, object]:
     schemas, components = msgspec.json.schema_components(
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
-    modules = (daily_usage, call_list, rate_limits, api, exec_models)
+    modules = (daily_usage, call_list, rate_limits, task_results, api, exec_models)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
         for record in getattr(module, name).__mro__:

@@ -8,6 +8,7 @@ from maxwell.api import models as api
 from maxwell.api.daily_usage import AccountDay
 from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest, ExecStatus
 from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.task_results import Task
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -205,6 +206,22 @@ ROUTES: Final[Sequence[Route]] = (
         JsonLines((ModelCall, CallGap)),
         parameters=(Parameter("follow", "Stream calls, across restarts, until the job exits"),),
         error_statuses=(400, 404),
+    ),
+    Route(
+        "tasks",
+        "GET",
+        f"{_PROCESS_PATH}/tasks",
+        "List the values, outcome and usage of each task of a batch",
+        JsonLines((Task,)),
+        error_statuses=(400, 404),
+    ),
+    Route(
+        "retry_submission",
+        "GET",
+        f"{_PROCESS_PATH}/retry",
+        "Get the submission that retries a finished batch; add the `withheld_env` and submit it",
+        api.Submission,
+        error_statuses=(400, 404, 409),
     ),
     Route(
         "stdin",

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from maxwell.client.upload_selection import RESOURCE_FILE_KEYS, tables_of
 from maxwell.config.exclusions import requested_patterns
@@ -19,8 +20,10 @@ from maxwell.config.job_options import FILE_KEYS
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.node import image_process_name
 from maxwell.config.schema import AccountConfig, mark_default_funds
+from maxwell.config.tasks import LIST_BYTES_MAX
 from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.task_submissions import read_tasks, retry_submission
 from maxwell.daemon.rpc.messages import (
     DEFAULT_ACCOUNT,
     Allow,
@@ -61,25 +64,27 @@ class TooLarge(ConfigError):
     """The request body exceeds `BODY_BYTES_MAX`."""
 
 
-async def read_json_body(request: Request, kind: type[R]) -> R:
-    """Decodes a JSON request body as `kind`.
+async def read_json_body(request: Request, kind: type[R], *, has_tasks: bool = False) -> R:
+    """Decodes a JSON request body as `kind`. With `has_tasks`, a task list may make it larger.
 
     Raises:
         TooLarge: MX1006 if the body exceeds the size limit.
         ConfigError: MX1004 if it does not match the schema.
     """
     parts: list[bytes] = []
-    size = 0
+    size, bytes_max = 0, BODY_BYTES_MAX
     async for part in request.stream():
         size += len(part)
-        if size > BODY_BYTES_MAX:
+        parts.append(part)
+        if size > bytes_max == BODY_BYTES_MAX and has_tasks and b'"tasks"' in b"".join(parts):
+            bytes_max += LIST_BYTES_MAX
+        if size > bytes_max:
             raise TooLarge(
-                f"request body exceeds {BODY_BYTES_MAX >> 20} MiB",
+                f"request body exceeds {bytes_max >> 20} MiB",
                 code="MX1006",
                 hint="pass large input as a file on the node's machine, or through the process's "
                 "stdin",
             )
-        parts.append(part)
     try:
         # An empty body selects the defaults.
         return msgspec.json.decode(b"".join(parts) or b"{}", type=kind)
@@ -102,6 +107,18 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     Raises:
         ConfigError: see `maxwell.config.load_fleet`.
     """
+    rows = [] if body.tasks is None else body.tasks.rows
+    body, tasks = await asyncio.to_thread(read_tasks, body) if rows else read_tasks(body)
+    request = await _read_submission(replace(body, tasks=None), uploads)
+    if not any(process.is_template for process in request.processes):
+        return replace(request, is_retry=body.is_retry)
+    kept = retry_submission(body, tasks)
+    return replace(
+        request, tasks=tasks, task_rows=rows, is_retry=body.is_retry, retry_submission=kept
+    )
+
+
+async def _read_submission(body: Submission, uploads: UploadStore) -> Submit:
     if len(body.id) > ID_LENGTH_MAX:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
     if body.umask is not None and not 0 <= body.umask <= UMASK_MAX:
@@ -137,7 +154,7 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     if body.carry and body.process and "command" in body.process and not requests_vm(body.process):
         requested_patterns(body.process)  # The cluster applies them when it copies the directory.
         process = {key: value for key, value in body.process.items() if key != "exclude"}
-        body = msgspec.structs.replace(body, process=process)
+        body = replace(body, process=process)
     if body.directory:
         _check_directory(body)
     if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
@@ -197,7 +214,7 @@ def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
             f"{uploads.link_directory(names)}:{guest}:ro" for guest, names in directories.items()
         ]
         process = {**body.process, "dirs": [*cast("list[object]", mounts), *dirs]}
-        body = msgspec.structs.replace(body, process=process)
+        body = replace(body, process=process)
     return _read_processes(body, files)
 
 
@@ -236,8 +253,8 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         data = {"account": account_tables, "process": [keys]}
         fleet = parse_fleet(data, directory, source=Source("submission"), use="submission")
         if account != keys["account"]:
-            adopted = (msgspec.structs.replace(p, account=account) for p in fleet.processes)
-            fleet = msgspec.structs.replace(fleet, processes=tuple(adopted))
+            adopted = (replace(p, account=account) for p in fleet.processes)
+            fleet = replace(fleet, processes=tuple(adopted))
         accounts = ()
         warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
     if body.attach and (len(fleet.processes) != 1 or fleet.processes[0].is_template):
@@ -252,18 +269,14 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     if "funds" not in (body.process or {}):
         processes = map(mark_default_funds, processes)
     if body.has_default_parallel:
-        processes = (
-            msgspec.structs.replace(p, has_default_parallel=p.is_template) for p in processes
-        )
+        processes = (replace(p, has_default_parallel=p.is_template) for p in processes)
     return Submit(
         id=body.id,
         processes=tuple(_within_size_limit(processes)),
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
-            SubmittedReward(
-                msgspec.structs.replace(reward, options={}), json.dumps(reward.options, default=str)
-            )
+            SubmittedReward(replace(reward, options={}), json.dumps(reward.options, default=str))
             for reward in fleet.rewards
         ),
         folder=str(fleet.base_dir),
@@ -301,7 +314,7 @@ def _umask_warnings(body: Submission, fleet: FleetConfig) -> tuple[str, ...]:
 def _with_umask(process: ProcessConfig, umask: int | None) -> ProcessConfig:
     if not process.command or process.umask is not None:
         return process
-    return msgspec.structs.replace(process, umask=umask)
+    return replace(process, umask=umask)
 
 
 def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
@@ -310,7 +323,7 @@ def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
     if any("\0" in name for name in names):
         raise ConfigError("masked_files: a path contains a NUL character", code="MX1006")
     paths = (str(process.folder / name) for name in names)
-    return msgspec.structs.replace(process, env_files=(*process.env_files, *paths))
+    return replace(process, env_files=(*process.env_files, *paths))
 
 
 def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
@@ -391,7 +404,7 @@ def _priced(fleet: FleetConfig) -> FleetConfig:
                     reward, fleet.base_dir, child_environment()
                 )
                 stack.callback(child.close)
-        return priced_fleet(msgspec.structs.replace(fleet, node=node), resolvers=resolvers)
+        return priced_fleet(replace(fleet, node=node), resolvers=resolvers)
 
 
 def _with_default_account(fleet: FleetConfig) -> FleetConfig:
@@ -406,11 +419,11 @@ def _with_default_account(fleet: FleetConfig) -> FleetConfig:
         and not account.income_share_ppm
         and account.daily_spend_max_microusd is None
     }
-    return msgspec.structs.replace(
+    return replace(
         fleet,
         accounts=tuple(account for account in fleet.accounts if account.name not in own),
         processes=tuple(
-            msgspec.structs.replace(process, account=DEFAULT_ACCOUNT)
+            replace(process, account=DEFAULT_ACCOUNT)
             if process.account == process.name and process.name in own
             else process
             for process in fleet.processes

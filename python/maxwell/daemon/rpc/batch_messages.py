@@ -13,6 +13,7 @@ import msgspec
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Process
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.task_results import Task
 
 
 class Reserve(msgspec.Struct, frozen=True, tag="reserve"):
@@ -136,3 +137,22 @@ class BatchRoom(msgspec.Struct, frozen=True, tag="batch_room"):
     """The response to `GetBatchRoom`, by batch name."""
 
     starts: dict[str, int]
+
+
+class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):
+    """Lists some of a batch's tasks, from the one after the index `after`."""
+
+    name: str
+    after: int = 0
+
+
+class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
+    """The response to `GetTasks`; empty after the last task."""
+
+    tasks: list[Task]
+
+
+class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):
+    """Returns, as `Text`, the JSON of the submission that retries a finished batch."""
+
+    name: str

@@ -20,13 +20,17 @@ from maxwell.config.schema import (
     RewardConfig,
     SponsorConfig,
 )
+from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.rpc.batch_messages import (
     BatchRoom,
     ClusterBatches,
     GetBatchRoom,
+    GetRetrySubmission,
+    GetTasks,
     ReservationOperation,
     Shares,
     SyncBatches,
+    TaskPage,
 )
 from maxwell.daemon.rpc.ledger_messages import LedgerChanged, LedgerOperation, Ledgers
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
@@ -118,6 +122,11 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """
     paused_by: Role | None = None
     """The author of a `maxwell pause` that applied to the job's previous attempt."""
+    tasks: TaskTemplate | None = None
+    task_rows: list[list[str]] = []
+    is_retry: bool = False
+    retry_submission: str = ""
+    """See `BatchRecord.submission`."""
 
 
 class Kill(msgspec.Struct, frozen=True, tag="end"):
@@ -322,6 +331,8 @@ Operation: TypeAlias = (
     | Submit
     | SyncBatches
     | GetBatchRoom
+    | GetTasks
+    | GetRetrySubmission
     | Kill
     | Pause
     | Resume
@@ -487,6 +498,7 @@ Result: TypeAlias = (
     | ExecSocket
     | ClusterBatches
     | BatchRoom
+    | TaskPage
     | Shares
     | Text
     | AccountList

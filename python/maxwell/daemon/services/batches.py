@@ -15,9 +15,17 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
-from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
+from maxwell.config.batches import is_member_name, member_name, split_member_name
 from maxwell.daemon.rpc import batch_messages, messages
+from maxwell.daemon.services.batch_limits import (
+    TOTAL_WAIT,
+    after_failure,
+    total_exhausted,
+    total_has_room,
+)
+from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
+from maxwell.daemon.storage.task_outcomes import blocker_of
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
@@ -37,6 +45,9 @@ if TYPE_CHECKING:
 
 BATCHES_MAX: Final = 1_000
 """Maximum number of unfinished batches, and the number of finished batches to retain."""
+RETAINED_BYTES_MAX: Final = 512 << 20
+"""Maximum size of the finished batches' task lists and results."""
+_RESULT_BYTES: Final = 256
 STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
 QUIESCE_TIMEOUT_S: Final = 2.0
@@ -78,7 +89,7 @@ class _Batch:
 
     @property
     def has_queued(self) -> bool:
-        return self.cursor.cancellation is None and self.cursor.last_index < self.config.count
+        return self.cursor.cancellation is None and self.cursor.unstarted(self.config.count) > 0
 
     @property
     def has_free_slot(self) -> bool:
@@ -113,6 +124,7 @@ class BatchManager:
     Attributes:
         needs_poll: whether `poll` can make more progress without waiting for I/O.
         finished: the final status of recent batches by name, oldest first.
+        tasks: their task lists and results, and those of the unfinished batches.
     """
 
     def __init__(
@@ -138,6 +150,8 @@ class BatchManager:
             for number, template in persistent.batches.load().items()
         }
         self.finished = {status.name: status for status in persistent.batch_results.load().values()}
+        self._totals = engine.economy.ledger.batch_totals
+        self.tasks: Final = BatchTasks(persistent.tasks, self._progress)
         self.needs_poll = False
         self._unsynced: dict[int, _Batch] = {}
         """The cluster batches that have changed since the last `sync`, or have a start delay."""
@@ -176,6 +190,15 @@ class BatchManager:
         """Returns the status of an unfinished or retained batch."""
         batch = self._batches.get(name)
         return self.finished.get(name) if batch is None else batch.status(self._clock)
+
+    def _progress(self, name: str) -> BatchCursor | None:
+        return self._batches[name].cursor if name in self._batches else None
+
+    def check_retry(self, config: ProcessConfig) -> None:
+        """Raises a `MaxwellError` unless a template can retry the finished batch of its name."""
+        if (status := self.finished.get(config.name)) is None:
+            raise NodeError(f"no finished batch is named {config.name!r}", code="MX2002")
+        self.tasks.check_retry(status, config)
 
     def is_active(self, name: str) -> bool:
         """Returns whether an unfinished batch has this name."""
@@ -227,7 +250,10 @@ class BatchManager:
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
         )
-        self._insert(_Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted))
+        template, cursor = self.tasks.open(template, request)
+        if (limit := config.total_spend_max_microusd) is not None:
+            self._totals.open(config.name, limit, cursor.total_spent_microusd)
+        self._insert(_Batch(self._engine.processes.new_pid(), template, cursor, admitted))
 
     def _insert(self, batch: _Batch) -> None:
         self._batches[batch.config.name] = batch
@@ -262,10 +288,12 @@ class BatchManager:
             cause = cancellation.cause or "kill_requested"
             self._kill(entry, ExitStatus("killed", cause, cancellation.reason))
 
-    def forget(self, name: str) -> None:
+    def forget(self, name: str, *, keeps_tasks: bool = False) -> None:
         """Discards the status of the finished batch with this name, if there is one."""
         if (status := self.finished.pop(name, None)) is not None:
             del self._persistent.batch_results[status.pid]
+            if not keeps_tasks:
+                self._persistent.tasks.forget(name)
 
     def quiesce(self) -> bool:
         """Stops starting jobs, and returns whether shutdown may proceed."""
@@ -281,6 +309,8 @@ class BatchManager:
                 self._unsynced[batch.number] = batch
             self._persistent.batch_cursors[batch.number] = batch.cursor
         else:
+            spent = self._totals.spent_microusd(batch.config.name)
+            self.tasks.close(batch.template, batch.cursor, spent)
             self._finish(batch, batch.status(self._clock))
 
     def _finish(self, batch: _Batch, status: api.Process) -> None:
@@ -291,6 +321,7 @@ class BatchManager:
 
     def _remove(self, batch: _Batch) -> None:
         del self._batches[batch.config.name]
+        self._totals.close(batch.config.name)
         self._unsynced.pop(batch.number, None)
         if self._synced.pop(batch.number, None):
             self._ended.add(batch.number)
@@ -303,6 +334,16 @@ class BatchManager:
             alike = [n for n, one in self.finished.items() if bool(one.node) == bool(status.node)]
             if len(alike) > BATCHES_MAX:
                 self.forget(alike[0])
+        sizes = {
+            name: one.batch.task_bytes + one.batch.count * _RESULT_BYTES
+            for name, one in self.finished.items()
+            if one.batch and not one.node
+        }
+        excess = sum(sizes.values()) - RETAINED_BYTES_MAX
+        for name, size in sizes.items():
+            if excess > 0:
+                self.forget(name)
+                excess -= size
         self._publish("ended", status)
 
     def _publish(self, change: api.What, status: api.Process) -> None:
@@ -383,8 +424,11 @@ class BatchManager:
         return not delay_s or self._clock.wall_s() >= batch.template.submitted_s + delay_s
 
     def _take_index(self, batch: _Batch) -> None:
-        batch.cursor.last_index += 1
-        batch.cursor.active.add(batch.cursor.last_index)
+        cursor = batch.cursor
+        cursor.last_index += 1
+        while cursor.skipped and self.tasks.has_succeeded(batch.config.name, cursor.last_index):
+            cursor.last_index, cursor.skipped = cursor.last_index + 1, cursor.skipped - 1
+        cursor.active.add(cursor.last_index)
         self._save(batch)
 
     def _can_fund_next(self, batch: _Batch, credits: int) -> bool:
@@ -424,6 +468,14 @@ class BatchManager:
         if newest is not None and newest.awaits_resources:
             return False
         name, active = batch.config.name, len(batch.cursor.active)
+        spent = self._totals.spent_microusd(name)
+        if not total_has_room(batch.config, batch.cursor, spent):
+            batch.credit_wait = TOTAL_WAIT if spent else ""
+            if not active:
+                self.cancel(name, total_exhausted(batch.config, batch.cursor, spent))
+            return False
+        if batch.credit_wait == TOTAL_WAIT:
+            batch.credit_wait = ""
         if self._is_paced(batch.config) and not self._has_room(name, active):
             batch.credit_wait = ""
             batch.hold(self._clock.monotonic_s())
@@ -436,7 +488,13 @@ class BatchManager:
             return False  # Active jobs refund their balances when they exit.
         batch.credit_wait = ""
         self._take_index(batch)
-        config = member_config(batch.config, batch.cursor.last_index)
+        index = batch.cursor.last_index
+        try:
+            config = self.tasks.job_config(batch.template, index)
+        except ConfigError as error:
+            self._end_job(batch, index, None, error.message)
+            self._save(batch)
+            return self.is_active(name)
         self.forget(config.name)
         entry = engine.add(replace(config, start_after_ns=0), batch.admitted)
         entry.folder = batch.template.folder
@@ -462,8 +520,18 @@ class BatchManager:
         """Frees the slot of a process that will not restart, if it belongs to a batch."""
         batch = self._batches.get(config.batch)
         if batch is not None and config.index in batch.cursor.active:
-            batch.cursor.finish(config.index, exited)
+            self._end_job(batch, config.index, exited)
             self._save(batch)
+
+    def _end_job(
+        self, batch: _Batch, index: int, exited: api.Process | None, problem: str = ""
+    ) -> None:
+        """Records a job's result, and cancels the queue if no further job can succeed."""
+        result, cursor = self.tasks.end_job(batch.template, index, exited, problem), batch.cursor
+        cursor.finish(index, exited, result)
+        if result.outcome == "failed" and batch.has_queued:
+            is_blocked = batch.template.heeds_blockers and bool(blocker_of(exited))
+            cursor.cancellation = after_failure(batch.config, cursor, result, is_blocked=is_blocked)
 
     def recover(self, resumed: set[str], lost: dict[str, api.Process]) -> None:
         """Accounts for the attempts `lost` in a crash, and fails jobs that are not `resumed`."""
@@ -475,7 +543,7 @@ class BatchManager:
                 if name in lost:
                     batch.cursor.add_attempt(lost[name])
                 if name not in resumed:
-                    batch.cursor.finish(index, lost.get(name))
+                    self._end_job(batch, index, lost.get(name))
             self._save(batch)
 
     def sync(self, request: batch_messages.SyncBatches) -> batch_messages.ClusterBatches:
@@ -486,7 +554,7 @@ class BatchManager:
                 if job.status is not None:
                     batch.cursor.add_attempt(job.status)
                     batch.cursor.add_warnings(job.status, batch.template)
-                batch.cursor.finish(job.index, job.status)
+                self._end_job(batch, job.index, job.status)
                 batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
                 self._save(batch)
         for number, last_index in request.last_indexes.items():
@@ -517,7 +585,7 @@ class BatchManager:
             template="",
             active=[],
             last_index=cursor.last_index,
-            queued=batch.config.count - cursor.last_index if batch.has_queued else 0,
+            queued=cursor.unstarted(batch.config.count) if batch.has_queued else 0,
             startable=self._is_due(batch),
             cancellation=cursor.cancellation,
         )
@@ -526,5 +594,7 @@ class BatchManager:
             self._unsynced.pop(batch.number, None)
         if before is None:
             return replace(state, template=batch.template.cluster_job, active=sorted(cursor.active))
-        taken = list(range(before.last_index + 1, cursor.last_index + 1))
+        taken = [
+            n for n in range(before.last_index + 1, cursor.last_index + 1) if n in cursor.active
+        ]
         return None if state == before else replace(state, active=taken)

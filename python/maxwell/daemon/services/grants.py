@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.tenants import check_tenant_capacity, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
@@ -268,7 +269,7 @@ class GrantManager:
         operation = request.operation
         # Holders may still inspect their processes after the grant has ended.
         is_read = isinstance(
-            operation, messages.ListProcesses | messages.GetProcess | messages.Explain
+            operation, messages.ListProcesses | messages.GetProcess | messages.Explain | GetTasks
         )
         holder = (
             self._verified_token(request.grant).grant
@@ -291,6 +292,8 @@ class GrantManager:
             case (
                 messages.GetProcess(name=name)
                 | messages.Explain(name=name)
+                | GetTasks(name=name)
+                | GetRetrySubmission(name=name)
                 | messages.Kill(name=name)
                 | messages.Give(name=name, is_account=False)
                 | messages.Rebid(name=name)

@@ -96,6 +96,8 @@ _READ_ONLY_REQUESTS: Final = (
         messages.GetSupply,
         messages.GetUsage,
         batch_messages.GetBatchRoom,
+        batch_messages.GetTasks,
+        batch_messages.GetRetrySubmission,
         batch_messages.ListShares,
         reward_messages.ListRewards,
         reward_messages.SetRewardOwner,
@@ -414,6 +416,10 @@ class RequestDispatcher:
                 return self.batches.sync(operation)
             case batch_messages.GetBatchRoom():
                 return self.batches.room(operation)
+            case batch_messages.GetTasks(name, after):
+                return batch_messages.TaskPage(self.batches.tasks.page(self._batch(name), after))
+            case batch_messages.GetRetrySubmission(name):
+                return messages.Text(self.batches.tasks.retryable(self._batch(name)).submission)
             case messages.ListProcesses():
                 return messages.ProcessList(self._list(operation))
             case messages.GetProcess(name, awaits_admission=True) | messages.Kill(
@@ -565,6 +571,14 @@ class RequestDispatcher:
         self.batches.check_is_process(name)
         exited = self._exited.find(name)
         return process_status(self._require_active(name)) if exited is None else exited.process
+
+    def _batch(self, name: str) -> api.Process:
+        if not (found := self.batches.find(name) or self._find(name)).batch:
+            raise ConfigError(
+                f"{name!r} is a single job, not a batch",
+                hint="list batches with `maxwell ps --all`",
+            )
+        return found
 
     def _find_batch(self, name: str) -> api.Process | None:
         if (batch := self.batches.find(name)) is None:

@@ -221,6 +221,8 @@ class SubmissionManager:
         for process in operation.processes:
             name = self._choose_name(process, operation, taken, templates)
             taken.add(name)
+            if operation.is_retry:
+                self._batches.check_retry(replace(process, name=name))
             if process.is_template:
                 templates.append(replace(process, name=name))
                 self._check_batch(templates[-1], taken, len(templates))
@@ -397,6 +399,8 @@ class SubmissionManager:
         for process in pending.processes:
             if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process, self._resources.check_recovered(process))
+            if pending.request.is_retry:  # The batch may have been forgotten meanwhile.
+                self._batches.check_retry(process)
             check_memory(process, compiled.admitted[process.name])
             if process.is_tenant and (vm := compiled.admitted[process.name].vm):
                 check_tenant_vm(self._engine.config, process, is_emulated=vm.is_emulated)
@@ -422,7 +426,7 @@ class SubmissionManager:
         entries: list[ProcessEntry] = []
         for process in processes:
             admitted = compiled.admitted[process.name]
-            self._batches.forget(process.name)
+            self._batches.forget(process.name, keeps_tasks=pending.request.is_retry)
             if process.is_template:
                 self._batches.add(process, admitted, pending.request)
             else:

@@ -4,19 +4,26 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
 from maxwell.config.schema import ProcessConfig
+from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.records.exit_causes import Cancellation
-from maxwell.records.model_bill import Bill, ModelBill
+from maxwell.records.model_bill import Bill, ModelBill, total
+
+if TYPE_CHECKING:
+    from maxwell.records.task_results import TaskResult
 
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
+FAILURE_GROUPS_MAX: Final = 20
+OTHER_FAILURES: Final = "other reasons"
 WARNINGS_MAX: Final = 10
 """Number of job warnings that a batch reports; the rest are counted."""
 
@@ -32,6 +39,15 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
     vm_backend: str = ""
     fleet_warnings: tuple[str, ...] = ()
+    tasks: TaskTemplate | None = None
+
+    @property
+    def heeds_blockers(self) -> bool:
+        """Whether a model call that fails for a reason that all jobs share ends the batch."""
+        config = self.config
+        return (
+            bool(self.tasks or config.failures_max) or config.total_spend_max_microusd is not None
+        )
 
 
 class BatchCursor(msgspec.Struct):
@@ -52,6 +68,30 @@ class BatchCursor(msgspec.Struct):
     omitted_warnings: int = 0
     models: tuple[ModelBill, ...] = ()
     """The model calls of the jobs that will not restart."""
+    skipped: int = 0
+    """The tasks after `last_index` that succeeded before a retry."""
+    earlier_successes: int = 0
+    failures_in_row: int = 0
+    failures: dict[str, int] = {}
+    """The number of failed jobs by reason."""
+    delays_ns: dict[str, int] = {}
+    paying_tasks: int = 0
+    """The jobs that have ended, other than for a blocked call, and whose calls cost anything."""
+    bits_q32: int = 0
+    total_spent_microusd: int = 0
+    """What counted against the total when the batch finished."""
+
+    def unstarted(self, count: int) -> int:
+        """Returns the number of tasks that are queued or cancelled."""
+        return count - self.last_index - self.skipped
+
+    def for_retry(self) -> BatchCursor:
+        """Returns the progress from which a retry starts: the usage and the successes."""
+        return replace(
+            self, last_index=0, active=set(), failed=0, failed_indexes=[], cancellation=None,
+            warnings=[], omitted_warnings=0, skipped=self.succeeded,
+            earlier_successes=self.succeeded, failures_in_row=0, failures={},
+        )  # fmt: skip
 
     def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
         """Records a job's warnings, except for those that the batch already reports."""
@@ -68,17 +108,30 @@ class BatchCursor(msgspec.Struct):
         self.energy_uj += exited.energy_uj
         self.paid_credits += exited.paid_credits
         self.earned_credits += exited.earned_credits
+        self.bits_q32 += exited.bits_q32
 
-    def finish(self, index: int, exited: Process | None) -> None:
+    def finish(self, index: int, exited: Process | None, result: TaskResult) -> None:
         """Frees the slot of a job that will not restart. A job without a status has failed."""
         self.active.remove(index)
         self.used_uj += 0 if exited is None else exited.used_uj
         if exited is not None and exited.models:
             self.models = tuple(Bill((*self.models, *exited.models)).models())
-        if exited is not None and exited.outcome == "finished" and not exited.exit_code:
-            self.succeeded += 1
+            bill = total(exited.models)
+            self.paying_tasks += bill.cost_microusd > 0 and not bill.blocker
+            for model in exited.models:
+                if model.delay_ns:
+                    kind = model.delayed_by or "funds"
+                    self.delays_ns[kind] = self.delays_ns.get(kind, 0) + model.delay_ns
+        if result.outcome == "succeeded":
+            self.succeeded, self.failures_in_row = self.succeeded + 1, 0
             return
-        self.failed += 1
+        self.failed, self.failures_in_row = self.failed + 1, self.failures_in_row + 1
+        # Other reasons quote amounts and times, which differ between jobs.
+        has_group = result.cause == "exited" or (exited and total(exited.models).blocker)
+        group = result.reason if has_group else result.cause
+        if group not in self.failures and len(self.failures) >= FAILURE_GROUPS_MAX:
+            group = OTHER_FAILURES
+        self.failures[group] = self.failures.get(group, 0) + 1
         if len(self.failed_indexes) < FAILED_INDEXES_MAX:
             self.failed_indexes.append(index)
 
@@ -92,7 +145,7 @@ def batch_status(
 ) -> Process:
     """Returns a batch's status as an API model, with a command line of at most `bytes_max`."""
     config = template.config
-    unstarted = config.count - cursor.last_index
+    unstarted = cursor.unstarted(config.count)
     queued = 0 if cursor.cancellation else unstarted
     outcome = reason = cause = None
     if not (queued or cursor.active):
@@ -118,6 +171,7 @@ def batch_status(
         energy_uj=cursor.energy_uj,
         used_uj=cursor.used_uj,
         models=cursor.models,
+        bits_q32=cursor.bits_q32,
         power_mw=0,
         bid_ppm=0,
         price_ppm=0,
@@ -140,5 +194,11 @@ def batch_status(
             failed=cursor.failed,
             cancelled=unstarted - queued,
             failed_indexes=tuple(sorted(cursor.failed_indexes)),
+            earlier_successes=cursor.earlier_successes,
+            failures=dict(cursor.failures),
+            delays_ns=dict(cursor.delays_ns),
+            total_spend_max_microusd=config.total_spend_max_microusd,
+            columns=() if template.tasks is None else tuple(template.tasks.columns),
+            task_bytes=0 if template.tasks is None else template.tasks.size_bytes,
         ),
     )

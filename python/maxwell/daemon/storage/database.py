@@ -69,7 +69,7 @@ def _migrate_to_v2(connection: sqlite3.Connection) -> None:
 
 
 def _migrate_to_v3(connection: sqlite3.Connection) -> None:
-    """Migrates to version 3, whose fields for scheduling model calls all have defaults."""
+    """Migrates to version 3, whose new tables start empty and whose new fields have defaults."""
     del connection
 
 
@@ -132,17 +132,25 @@ class Table(Generic[K, T]):
 
     def load(self) -> dict[K, T]:
         """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
-        rows: dict[K, T] = {}
-        for key, value in self._store.rows(self._name):
-            try:
-                rows[key] = self._decoder.decode(value)
-            except msgspec.MsgspecError as error:
-                raise NodeError(
-                    f"failed to read the state database: {self._name} {key!r}: {error}",
-                    code="MX2008",
-                    hint="restore a backup with `maxwell restore`",
-                ) from error
-        return rows
+        return {key: self._decode(key, value) for key, value in self._store.rows(self._name)}
+
+    def get(self, key: K) -> T | None:
+        """Returns a row as the next commit will leave it; raises `NodeError` like `load`."""
+        if key in self._changed:
+            return self._changed[key]
+        if key in self._dropped or str(key).startswith(tuple(self._deleted_prefixes)):
+            return None
+        return next((self._decode(*row) for row in self._store.rows(self._name, key)), None)
+
+    def _decode(self, key: K, value: bytes) -> T:
+        try:
+            return self._decoder.decode(value)
+        except msgspec.MsgspecError as error:
+            raise NodeError(
+                f"failed to read the state database: {self._name} {key!r}: {error}",
+                code="MX2008",
+                hint="restore a backup with `maxwell restore`",
+            ) from error
 
     def __setitem__(self, key: K, value: T) -> None:
         self._changed[key] = value
@@ -354,11 +362,11 @@ class Store:
         query = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?"
         return self._connection.execute(query, (name,)).fetchone() is not None
 
-    def rows(self, name: str) -> list[tuple[Any, bytes]]:
-        """Returns a table's committed rows without decoding them."""
-        query = f"SELECT key, value FROM {name} ORDER BY key"  # noqa: S608 - trusted table name
+    def rows(self, name: str, *key: int | str) -> list[tuple[Any, bytes]]:
+        """Returns a table's committed rows, or the one with `key`, without decoding them."""
+        query = f"SELECT key, value FROM {name} {'WHERE key = ?' if key else 'ORDER BY key'}"  # noqa: S608 - trusted table name
         try:
-            return self._connection.execute(query).fetchall()
+            return self._connection.execute(query, key).fetchall()
         except sqlite3.Error as error:
             raise self._fatal_error(str(error)) from error
 

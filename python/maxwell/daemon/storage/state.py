@@ -21,7 +21,9 @@ from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.checkpoints import PausedVm, paused_vm_of
 from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
 from maxwell.daemon.storage.stored_clock import StoredClock
+from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.engine.core.vm_status import Continuation
+from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
@@ -197,6 +199,8 @@ class PersistentState:
         self.batches: Final = store.table(
             "batches", BatchTemplate, is_binding=True, has_secrets=True
         )
+        self.batch_totals: Final = store.table("batch_totals", TotalSpend)
+        self.tasks: Final = TaskStore(store)
         self.batch_cursors: Final = store.table("batch_cursors", BatchCursor, is_binding=True)
         self.batch_results: Final = store.table("batch_results", Process)
         self.results: Final = store.table("results", str)
@@ -212,6 +216,7 @@ class PersistentState:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""
         self._boot, self._ledger = boot_record, ledger
         ledger.daily_limits.restore(self.daily_spend.load())
+        ledger.batch_totals.restore(self.batch_totals.load())
         ledger.daily_limits.clock = self.clock.now_s
         self.boot_table[SINGLETON_KEY] = boot_record
         self.fence.advance(boot_record, self.clock.now_s())
@@ -317,7 +322,7 @@ class PersistentState:
                     self.results[result_name(reward, key)] = value
 
     def _stage_allowances(self) -> None:
-        """Stages the usage of grants and daily limits, to be committed with the balances."""
+        """Stages the usage of grants and dollar limits, to be committed with the balances."""
         for name, allowance in self._ledger.grants.take_changes().items():
             if allowance is None:
                 del self.allowances[name]
@@ -328,6 +333,11 @@ class PersistentState:
                 del self.daily_spend[name]
             else:
                 self.daily_spend[name] = spend
+        for name, total in self._ledger.batch_totals.take_changes().items():
+            if total is None:
+                del self.batch_totals[name]
+            else:
+                self.batch_totals[name] = total
 
     def _stage_lease(self, pid: int, balance: int | None) -> None:
         lease = self._ledger.open_lease(pid)

@@ -51,7 +51,7 @@ GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
 _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
-    "recomputed_microusd", "error",
+    "recomputed_microusd", "error", "blocker",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 
@@ -318,6 +318,10 @@ class ModelCalls(PurseOwner):
             if reserved := self._in_flight.pop(step.number, None):
                 is_refund = fits(step.amount, msgspec.structs.astuple(reserved.amount))
             entry.models = tuple(self.gateway.bill())
+            if blocker := self._blocker_of(step):
+                entry.models = tuple(
+                    msgspec.structs.replace(m, blocker=blocker) for m in entry.models
+                )
             entry.requests = sum(model.calls for model in entry.models)
         if step.overrun != NOTHING:
             self.dollars.record_overrun(step.overrun.cost_microusd)
@@ -337,6 +341,11 @@ class ModelCalls(PurseOwner):
             self._context.usage_store.save(
                 entry, is_reservation=step.step == "reserved", is_refund=is_refund
             )
+
+    def _blocker_of(self, step: CallStep) -> str:
+        if step.step == "refused" and step.number and not step.purse:
+            return self.dollars.blocker(step.amount.cost_microusd)
+        return step.call.blocker
 
     def _check_limits(self, call: CallRecord) -> None:
         config = self._entry.config
@@ -362,7 +371,7 @@ class ModelCalls(PurseOwner):
 
     def _record_refusal(self, step: CallStep) -> None:
         rooms = self.energy.rooms(), self.dollars.rooms()
-        daily = self.dollars.daily_shortfall(step.amount.cost_microusd)
+        daily = self.dollars.shared_shortfall(step.amount.cost_microusd)
         self.refusal = refused_call(self._entry, step, *rooms, self._context.mode, daily)
         if self._monitor.loop is not None and not daily:
             self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, Self
 
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
@@ -18,6 +18,7 @@ from maxwell.engine.core.spending_limits import (
 from maxwell.gateway.concurrent_shares import COST, ENERGY
 from maxwell.gateway.shared_limits import LimitMember, LimitRoom
 from maxwell.records.model_bill import total
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
+    from maxwell.records.model_bill import Blocker
 
 
 class PurseAccess(Protocol):
@@ -118,6 +120,7 @@ class CallDollars(_CallFunds):
         super().__init__(ledger, entry)
         self._prior_microusd = total(entry.prior.models).cost_microusd
         self._daily = ledger.daily_limits
+        self._totals, self._batch = ledger.batch_totals, entry.config.batch
         self._payer = ledger.grants.payer_of(self._account)
         self._grants: list[LimitMember] = []
 
@@ -126,10 +129,26 @@ class CallDollars(_CallFunds):
         limit = self._entry.config.spend_max_microusd  # The operator can raise it.
         own = None if limit is None else limit - self._prior_microusd - self.reserved - self.spent
         grant = self._ledger.grants.remaining_microusd(self._account)
-        return Room(own, _smaller(grant, self._daily.remaining_microusd(self._payer)))
+        daily, total = self._daily.remaining_microusd(self._payer), self._remaining_total()
+        return Room(own, _smaller(grant, _smaller(daily, total)))
+
+    def _remaining_total(self) -> int | None:
+        return self._totals.remaining_microusd(self._batch)
+
+    def blocker(self, needed: int) -> Blocker | Literal[""]:
+        """Returns the limit that other jobs share and that cannot cover `needed` micro-dollars."""
+        rooms: dict[Blocker, int | None] = {
+            "total": self._remaining_total(),
+            "daily": self._daily.remaining_microusd(self._payer),
+            "grant": self._ledger.grants.remaining_microusd(self._account),
+        }
+        for kind, room in rooms.items():
+            if room is not None and needed > max(0, room):
+                return kind
+        return ""
 
     def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
-        """Joins each grant above the job, and the daily limit, which may be set later."""
+        """Joins each grant above the job, its batch's total, and the daily limit, even if unset."""
         grants = self._ledger.grants
 
         def member(name: str, remaining: Callable[[], int | None]) -> LimitMember:
@@ -143,7 +162,10 @@ class CallDollars(_CallFunds):
             for name in grants.ancestry(self._account)
         ]
         daily = partial(self._daily.remaining_microusd, self._payer)
-        return [*self._grants, member(f"{self._payer}/day", daily)]
+        members = [*self._grants, member(f"{self._payer}/day", daily)]
+        if self._remaining_total() is not None:
+            members.append(member(f"{self._batch}/total", self._remaining_total))
+        return members
 
     @property
     def grant_ceiling(self) -> int | None:
@@ -154,11 +176,13 @@ class CallDollars(_CallFunds):
         rooms = [room.free + one.held_elsewhere for one in self._grants if (room := one.room())]
         return max(0, min(rooms)) + self.reserved + self.spent if rooms else None
 
-    def daily_shortfall(self, needed: int) -> str:
-        """Describes the account's daily limit if it cannot cover `needed` micro-dollars."""
-        room = self._daily.remaining_microusd(self._payer)
-        is_short = room is not None and needed > max(0, room)
-        return self._daily.describe(self._payer) if is_short else ""
+    def shared_shortfall(self, needed: int) -> str:
+        """Describes the batch's total or the daily limit if it cannot cover `needed`."""
+        if (blocker := self.blocker(needed)) == "total":
+            spent = format_cost(self._totals.spent_microusd(self._batch))
+            limit = format_cost(self._entry.config.total_spend_max_microusd or 0)
+            return f"its batch has spent {spent} of --total-spend-max {limit}"
+        return self._daily.describe(self._payer) if blocker == "daily" else ""
 
     def take_daily_warning(self) -> str:
         """Returns a warning for the first process that finds its account near the daily limit."""
@@ -169,12 +193,14 @@ class CallDollars(_CallFunds):
         if units:
             self._ledger.grants.reserve_cost(self._account, units)
         self._daily.reserve(self._payer, units)
+        self._totals.reserve(self._batch, units)
         self.reserved += units
 
     def release(self, units: int) -> None:
         """Frees a reservation."""
         self._ledger.grants.release_cost(self._account, units)
         self._daily.release(self._payer, units)
+        self._totals.reserve(self._batch, -units)
         self.reserved -= units
 
     def spend(self, units: int) -> None:
@@ -182,12 +208,15 @@ class CallDollars(_CallFunds):
         self.reserved -= units
         self.spent += units
         self._daily.spend(self._payer, units)
+        self._totals.spend(self._batch, units)
 
     def record_overrun(self, units: int) -> None:
-        """Charges a cost that exceeds the limit to the grant and the account's daily spending."""
+        """Charges a cost that exceeds the limit to every limit that other jobs share."""
         self._ledger.grants.release_cost(self._account, -units)
         self._daily.reserve(self._payer, units)
         self._daily.spend(self._payer, units)
+        self._totals.reserve(self._batch, units)
+        self._totals.spend(self._batch, units)
 
 
 class CallEnergy(_CallFunds):

@@ -51,7 +51,7 @@ def refused_call(
 ) -> RefusedCall:
     """Explains a refused model call, given the energy and dollars that were available.
 
-    `daily` describes the account's daily limit if the call exceeds it.
+    `daily` describes the daily limit or the batch's total if the call exceeds it.
     """
     config, needed = entry.config, step.amount
     texts = [refusal_text(step)]
@@ -82,7 +82,8 @@ def refused_call(
     if missing := _missing(needed.energy_uj, energy.limit):
         options["energy_max"] = raised(config.energy_max_uj or 0, missing)
     lacks_energy = missing or _missing(needed.energy_uj, energy.payer)
-    if missing := _missing(needed.cost_microusd, cost.limit):
+    is_total = daily and config.spend_max_microusd == config.total_spend_max_microusd is not None
+    if (missing := _missing(needed.cost_microusd, cost.limit)) and not is_total:
         limit = _round_up((config.spend_max_microusd or 0) + missing)
         options["spend_max"] = format_cost(limit, exact=True)
     elif not daily and (missing := _missing(needed.cost_microusd, cost.payer)):

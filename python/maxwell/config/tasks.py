@@ -1,0 +1,172 @@
+"""The task list of a batch: one job for each row, whose values fill `{column}` placeholders."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+    from pathlib import Path
+
+    from maxwell.config.schema import ProcessConfig
+
+VARIABLE_PREFIX: Final = "MAXWELL_TASK_"
+COLUMNS_MAX: Final = 256
+COLUMN_LENGTH_MAX: Final = 128
+VALUE_BYTES_MAX: Final = 120 << 10
+"""Linux limits an argument or a variable to 128 KiB."""
+ROW_BYTES_MAX: Final = 512 << 10
+LIST_BYTES_MAX: Final = 64 << 20
+"""The size limit of a list as JSON."""
+
+
+class TaskTemplate(msgspec.Struct, frozen=True):
+    """How the values of a row make a job differ from its batch's template.
+
+    Attributes:
+        folder: the part of the working directory that starts with a placeholder.
+        size_bytes: the size of the list.
+    """
+
+    columns: list[str]
+    variables: list[str] | None = None
+    folder: str = ""
+    size_bytes: int = 0
+
+    def fill(self, texts: Iterable[str], row: Sequence[str]) -> list[str]:
+        """Replaces the placeholders in texts. A value is never searched for further ones.
+
+        >>> TaskTemplate(["a", "b"]).fill(["{a}{b} {c}"], ["{b}", "x"])
+        ['{b}x {c}']
+        """
+        values = dict(zip(self.columns, row, strict=True))
+        return [_PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), t) for t in texts]
+
+    def is_in(self, text: str) -> bool:
+        """Returns whether a text has a placeholder."""
+        return any(name in self.columns for name in _PLACEHOLDER.findall(text))
+
+    def environment(self, env: Mapping[str, str], row: Sequence[str]) -> dict[str, str]:
+        """Returns a job's variables, which include its values."""
+        result = {k: v for k, v in env.items() if not k.startswith(VARIABLE_PREFIX)}
+        names = [name for name in result if self.variables is None or name in self.variables]
+        result.update(zip(names, self.fill((result[name] for name in names), row), strict=True))
+        return result | dict(zip(map(variable_name, self.columns), row, strict=True))
+
+    def apply(self, config: ProcessConfig, row: Sequence[str]) -> ProcessConfig:
+        """Returns the job of a row, and creates its working directory.
+
+        Raises:
+            ConfigError: MX1015 if that fails, or a link leads out of the batch's directory.
+        """
+        # A tenant's `env` is that of a host process.
+        key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)
+        folder = config.folder
+        if self.folder and folder is not None:
+            folder = _make_directory(folder, self.fill([self.folder], row)[0])
+        return replace(
+            config,
+            command=tuple(self.fill(config.command, row)),
+            args=tuple(self.fill(config.args, row)),
+            folder=folder,
+            **{key: tuple(self.environment(dict(env), row).items())},
+        )
+
+
+_PLACEHOLDER: Final = re.compile(rf"\{{([^{{}}]{{1,{COLUMN_LENGTH_MAX}}})\}}")
+
+
+def variable_name(column: str) -> str:
+    """Returns the variable that holds a column's value.
+
+    >>> variable_name("Task id")
+    'MAXWELL_TASK_TASK_ID'
+    """
+    return VARIABLE_PREFIX + re.sub(r"[^A-Z0-9]", "_", column.upper())
+
+
+def split_folder(template: TaskTemplate, folder: str) -> tuple[str, str]:
+    """Splits a working directory before its first component with a placeholder.
+
+    >>> split_folder(TaskTemplate(["id"]), "/runs/{x}/task-{id}/src")
+    ('/runs/{x}/', 'task-{id}/src')
+    """
+    found = next((m for m in _PLACEHOLDER.finditer(folder) if m[1] in template.columns), None)
+    start = len(folder) if found is None else folder.rfind("/", 0, found.start()) + 1
+    return folder[:start], folder[start:]
+
+
+def check_columns(columns: Sequence[str]) -> None:
+    """Raises `ConfigError` unless each column has its own placeholder and variable."""
+    if not 1 <= len(columns) <= COLUMNS_MAX:
+        raise _invalid(f"expected 1 to {COLUMNS_MAX} columns, found {len(columns):,}")
+    seen: dict[str, str] = {}
+    for column in columns:
+        if not (column.isprintable() and _PLACEHOLDER.fullmatch(f"{{{column}}}")):
+            raise _invalid(
+                f"invalid column name {column[:80]!r}",
+                f"use 1 to {COLUMN_LENGTH_MAX} printable characters other than braces",
+            )
+        if (variable := variable_name(column)) in seen:
+            raise _invalid(
+                f"the columns {seen[variable]!r} and {column!r} would both set {variable}",
+                "rename one of them",
+            )
+        seen[variable] = column
+
+
+def row_problem(template: TaskTemplate, row: Sequence[str]) -> str:
+    """Returns why a row cannot become a job; empty if it can."""
+    if len(row) != len(template.columns):
+        return f"expected {len(template.columns)} values, found {len(row)}"
+    text = "".join(row)
+    if "\0" in text:
+        return "a value contains a NUL character"
+    if len(text) > VALUE_BYTES_MAX // 4:
+        sizes = [len(value.encode(errors="replace")) for value in row]
+        if max(sizes) > VALUE_BYTES_MAX or sum(sizes) > ROW_BYTES_MAX:
+            limits = f"{VALUE_BYTES_MAX >> 10} KiB, or all of them {ROW_BYTES_MAX >> 10} KiB"
+            return f"a value exceeds {limits}; pass the name of a file instead"
+    if template.folder:
+        (path,) = template.fill([template.folder], row)
+        if path.startswith("/") or ".." in path.split("/") or os.path.normpath(path) == ".":
+            return f"{path[:80]!r} is not inside the working directory"
+    return ""
+
+
+def check_tasks(template: TaskTemplate, rows: Sequence[Sequence[str]]) -> TaskTemplate:
+    """Validates a list, and returns its template with its size.
+
+    Raises:
+        ConfigError: MX1006, naming the row.
+    """
+    check_columns(template.columns)
+    if not 1 <= len(rows) <= BATCH_COUNT_MAX:
+        raise _invalid(f"expected 1 to {BATCH_COUNT_MAX:,} rows, found {len(rows):,}")
+    for number, row in enumerate(rows, start=1):
+        if problem := row_problem(template, row):
+            raise _invalid(f"row {number}: {problem}")
+    return replace(template, size_bytes=len(msgspec.json.encode(rows)))
+
+
+def _invalid(text: str, hint: str | None = None) -> ConfigError:
+    return ConfigError(f"tasks: {text}", code="MX1006", hint=hint)
+
+
+def _make_directory(base: Path, relative: str) -> Path:
+    try:
+        path = (base / relative).resolve()
+        if not path.is_relative_to(base.resolve()):
+            raise ConfigError(f"{relative[:80]!r} leads out of {base}", code="MX1015")
+        path.mkdir(parents=True, exist_ok=True)
+    except (OSError, RuntimeError) as error:  # The latter is a loop of links.
+        raise ConfigError(f"cannot create {relative[:80]!r}: {error}", code="MX1015") from error
+    return path

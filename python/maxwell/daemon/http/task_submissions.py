@@ -1,0 +1,85 @@
+"""Reads the task list of a submission, and derives the submission that retries a batch."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.config.batches import COUNT_MAX
+from maxwell.config.tasks import TaskTemplate, check_tasks, split_folder
+from maxwell.errors import ConfigError
+from maxwell.gateway.environment import is_provider_variable
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Submission
+
+_SECRET_NAME: Final = re.compile(
+    r"(?i)(?:^|_)(?:(?:api)?keys?|token|secrets?|pass(?:word|wd|phrase)?|credentials?|auth|grant"
+    r"|cookie|pat|headers|dsn)(?:_|$)"
+)
+_SECRET_VALUE: Final = re.compile(r"://[^/\s]*:[^/\s]*@|^sk-")
+"""Matches a URL with a password, and most providers' keys."""
+
+
+def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
+    """Returns a submission as that of a batch with one job for each task, if it has tasks.
+
+    Raises:
+        ConfigError: MX1006 for an invalid list, MX1009 for a conflict with another setting.
+    """
+    if body.is_retry and (body.tasks is not None or "name" not in (body.process or {})):
+        raise _conflict("is_retry: requires the name of a batch, whose tasks the node has")
+    if body.tasks is None:
+        return body, None
+    if body.process is None:
+        raise _conflict("tasks: cannot be used with a fleet file")
+    process, count = dict(body.process), len(body.tasks.rows)
+    template, below = TaskTemplate(body.tasks.columns, body.tasks.variables), ""
+    if isinstance(folder := process.get("folder"), str):
+        base, below = split_folder(template, folder)
+        process["folder"] = base or "."
+    if below and (body.carry or body.directory):
+        raise _conflict("tasks: a working directory that is copied cannot have placeholders")
+    command = process.get("command")
+    program = cast("list[object]", command)[:1] if isinstance(command, list) else []
+    if any(
+        isinstance(word, str) and template.is_in(word) for word in (*program, process.get("module"))
+    ):
+        raise _conflict(
+            "tasks: the program cannot have placeholders",
+            "to run each value as a script, use sh -c 'eval \"$MAXWELL_TASK_TASK\"'",
+        )
+    template = check_tasks(replace(template, folder=below), body.tasks.rows)
+    if process.setdefault("count", count) != count:
+        raise _conflict(f"count: must be omitted or equal the number of tasks, {count:,}")
+    is_default = body.has_default_parallel or ("parallel" not in process and "command" in process)
+    process.setdefault("parallel", min(count, COUNT_MAX))
+    return replace(body, process=process, has_default_parallel=is_default), template
+
+
+def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
+    """Returns the JSON that a node keeps for a retry, which has no tasks and no secrets."""
+    if body.process is None:
+        return ""
+    process = dict(body.process)
+    env = cast("dict[str, object]", process.get("env", {}))
+    withheld = [name for name, value in env.items() if _is_secret(name, str(value), tasks)]
+    if withheld:
+        process["env"] = {name: env[name] for name in env.keys() - withheld}
+    kept = replace(body, id="", process=process, tasks=None, is_retry=True, withheld_env=withheld)
+    return msgspec.json.encode(kept).decode()
+
+
+def _is_secret(name: str, value: str, tasks: TaskTemplate | None) -> bool:
+    if tasks is not None and tasks.is_in(value):
+        return False
+    return bool(
+        is_provider_variable(name) or _SECRET_NAME.search(name) or _SECRET_VALUE.search(value)
+    )
+
+
+def _conflict(text: str, hint: str | None = None) -> ConfigError:
+    return ConfigError(text, code="MX1009", hint=hint)

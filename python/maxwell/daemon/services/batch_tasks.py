@@ -1,0 +1,179 @@
+"""Keeps each batch's task list and results, for its jobs, its table and its retries."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.config.batches import member_config, member_name
+from maxwell.daemon.services.batch_limits import total_exhausted, total_has_room
+from maxwell.daemon.storage.batch_state import BatchCursor
+from maxwell.daemon.storage.task_outcomes import task_result
+from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.errors import ConfigError, NodeError
+from maxwell.records.model_bill import total
+from maxwell.records.task_results import Task, TaskResult
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api.models import Process
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.daemon.storage.batch_state import BatchTemplate
+    from maxwell.daemon.storage.task_store import TaskStore
+
+_PAGE_TASKS: Final = 500
+_PAGE_BYTES: Final = 4 << 20
+"""A page ends early once its values are this large, so that the engine stays responsive."""
+_QUEUED: Final = TaskResult(outcome="queued")
+
+
+class BatchTasks:
+    """Reads and writes the `TaskStore` on behalf of `BatchManager`.
+
+    Args:
+        progress: returns the cursor of the unfinished batch with a name.
+    """
+
+    def __init__(self, store: TaskStore, progress: Callable[[str], BatchCursor | None]) -> None:
+        self._store = store
+        self._progress = progress
+
+    def open(self, template: BatchTemplate, request: Submit) -> tuple[BatchTemplate, BatchCursor]:
+        """Stores a new batch's tasks, or takes up those of the batch that it retries."""
+        name, tasks, cursor = template.config.name, request.tasks, BatchCursor()
+        if request.is_retry:
+            record = self._store.record(name)
+            assert record is not None, "BUG: a retry was not checked"
+            assert record.cursor is not None
+            tasks, cursor = record.tasks, record.cursor.for_retry()
+        else:
+            self._store.forget(name)
+            self._store.add_rows(name, request.task_rows)
+        count, submission = template.config.count, request.retry_submission
+        self._store.save(name, BatchRecord(template.submitted_s, count, tasks, submission))
+        return replace(template, tasks=tasks), cursor
+
+    def close(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int) -> None:
+        """Records how a batch has ended, and drops its submission if nothing is left to retry."""
+        record = self._store.record(template.config.name)
+        if record is None or record.submitted_s != template.submitted_s:
+            return
+        spent_microusd = max(spent_microusd, total(cursor.models).cost_microusd)
+        cursor = replace(
+            cursor, total_spent_microusd=max(cursor.total_spent_microusd, spent_microusd)
+        )
+        submission = record.submission if cursor.succeeded < record.count else ""
+        self._store.save(
+            template.config.name, replace(record, cursor=cursor, submission=submission)
+        )
+
+    def job_config(self, template: BatchTemplate, index: int) -> ProcessConfig:
+        """Returns the configuration of a job; raises `ConfigError` if its task cannot run."""
+        config = member_config(template.config, index)
+        if template.tasks is None:
+            return config
+        if (row := self._store.row(template.config.name, index)) is None:
+            raise ConfigError("its task list is on another node", code="MX2002")
+        return template.tasks.apply(config, row)
+
+    def has_succeeded(self, batch: str, index: int) -> bool:
+        return (self._store.result(batch, index) or _QUEUED).outcome == "succeeded"
+
+    def end_job(
+        self, template: BatchTemplate, index: int, exited: Process | None, problem: str
+    ) -> TaskResult:
+        """Stores and returns the result of a task whose job will not restart."""
+        name = template.config.name
+        before = self._store.result(name, index)
+        result = task_result(
+            exited, before, heeds_blockers=template.heeds_blockers, problem=problem
+        )
+        self._store.set_result(name, index, result)
+        return result
+
+    def page(self, batch: Process, after: int) -> list[Task]:
+        """Returns the tasks that follow an index.
+
+        Raises:
+            NodeError: MX2002 if this node does not have the batch's tasks.
+        """
+        record = self._record(batch)
+        cursor = self._progress(batch.name) or record.cursor
+        if cursor is None:
+            raise _missing(batch)
+        tasks, size_bytes = list[Task](), 0
+        for index in range(after + 1, min(record.count, after + _PAGE_TASKS) + 1):
+            values: dict[str, str] = {}
+            if record.tasks is not None:
+                row = self._store.row(batch.name, index) or ()
+                values = dict(zip(record.tasks.columns, row, strict=False))
+            result = _current(self._store.result(batch.name, index) or _QUEUED, index, cursor)
+            name = member_name(batch.name, index)
+            tasks.append(Task(index=index, name=name, values=values, result=result))
+            if (size_bytes := size_bytes + sum(map(len, values.values()))) > _PAGE_BYTES:
+                break
+        return tasks
+
+    def retryable(self, batch: Process) -> BatchRecord:
+        """Returns the record of a batch that has tasks to retry, or raises a `MaxwellError`."""
+        if batch.outcome is None:
+            raise NodeError(
+                f"batch {batch.name!r} is still running",
+                code="MX2005",
+                hint=f"wait for it with `maxwell wait {batch.name}`, or end it with `maxwell kill`",
+            )
+        if batch.batch and batch.batch.succeeded == batch.batch.count:
+            raise ConfigError(f"every task of {batch.name!r} has succeeded", code="MX1009")
+        if (record := self._record(batch)).cursor is None:
+            raise _missing(batch)
+        if not record.submission:
+            raise ConfigError(
+                f"batch {batch.name!r} comes from a fleet file, and cannot be retried",
+                code="MX1009",
+                hint="submit batches with `maxwell submit --tasks` or `--count`",
+            )
+        return record
+
+    def check_retry(self, batch: Process, config: ProcessConfig) -> None:
+        """Raises a `MaxwellError` unless a template can retry a finished batch."""
+        record = self.retryable(batch)
+        if not config.is_template or config.count != record.count:
+            raise ConfigError(f"count: a retry must keep it at {record.count:,}", code="MX1009")
+        assert record.cursor is not None
+        limit, spent = config.total_spend_max_microusd, record.cursor.total_spent_microusd
+        if limit is not None and not total_has_room(config, record.cursor.for_retry(), spent):
+            raise ConfigError(
+                total_exhausted(config, record.cursor, spent).reason.replace(
+                    "it", repr(batch.name), 1
+                ),
+                code="MX1006",
+                hint="raise --total-spend-max, which includes what the batch has spent so far",
+            )
+
+    def _record(self, batch: Process) -> BatchRecord:
+        if (record := self._store.record(batch.name)) is None:
+            raise _missing(batch)
+        return record
+
+
+def _current(result: TaskResult, index: int, cursor: BatchCursor) -> TaskResult:
+    """Replaces the outcome of a task that is active, or has not been tried again yet."""
+    if index in cursor.active:
+        return replace(result, outcome="active", cause="", reason="", exit_code=None)
+    if result.outcome == "succeeded" or index <= cursor.last_index:
+        return result
+    if (cancellation := cursor.cancellation) is None:
+        return replace(result, outcome="queued", cause="", reason="", exit_code=None)
+    cause, reason = cancellation.cause or "", cancellation.reason
+    return replace(result, outcome="cancelled", cause=cause, reason=reason, exit_code=None)
+
+
+def _missing(batch: Process) -> NodeError:
+    return NodeError(
+        f"this node does not have the results of each task of {batch.name!r}",
+        code="MX2002",
+        hint="an earlier version of Maxwell, or another node, ran the batch",
+    )

@@ -1,0 +1,73 @@
+"""Turns the final status of a batch's job into the result of its task."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.records.model_bill import total
+from maxwell.records.task_results import PIDS_MAX, TaskResult
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.records.exit_causes import Cause
+
+BLOCKERS: Final[dict[str, tuple[Cause, str]]] = {
+    "total": ("spend_max", "the batch's --total-spend-max is spent"),
+    "daily": ("spend_max", "the account's daily limit is spent"),
+    "grant": ("budget_exhausted", "the grant's dollars are spent"),
+    "credit": ("provider_credit", "the provider's credit or quota is exhausted"),
+    "key": ("provider_key", "the provider rejected the key"),
+}
+"""The cause and the reason for each `Blocker`."""
+_REASON_LENGTH_MAX: Final = 200
+_NOT_RUN: Final = TaskResult(outcome="queued")
+
+
+def blocker_of(exited: Process | None) -> str:
+    """Returns what stopped a job's last model call and would stop any other job's, if anything."""
+    blocker = "" if exited is None else total(exited.models).blocker
+    return blocker if blocker in BLOCKERS else ""
+
+
+def task_result(
+    exited: Process | None, before: TaskResult | None, *, heeds_blockers: bool, problem: str = ""
+) -> TaskResult:
+    """Adds a job to its task's earlier result.
+
+    Args:
+        exited: None if the job could not be started, because of `problem`.
+        heeds_blockers: whether a job whose last call was blocked has failed, even with code 0.
+    """
+    before = before or _NOT_RUN
+    if exited is None:
+        reason = (problem or "it could not be started")[:_REASON_LENGTH_MAX]
+        fields = {"outcome": "failed", "cause": "start_failed", "reason": reason, "exit_code": None}
+        return replace(before, **fields)
+    bill, blocker = total(exited.models), blocker_of(exited)
+    is_success = exited.outcome == "finished" and not exited.exit_code
+    cause, reason = exited.cause or "", exited.reason or ""
+    if blocker and (heeds_blockers or not is_success):
+        (cause, reason), is_success = BLOCKERS[blocker], False
+        reason += f" ({bill.error})" if bill.error and blocker in {"credit", "key"} else ""
+    elif exited.outcome == "finished":
+        reason = f"exit code {exited.exit_code}"
+        reason += f", after the model error {bill.error}" if bill.error[:1].isdecimal() else ""
+    return TaskResult(
+        outcome="succeeded" if is_success else "failed",
+        cause="" if is_success else cause,
+        reason="" if is_success else reason[:_REASON_LENGTH_MAX],
+        exit_code=exited.exit_code,
+        attempts=before.attempts + exited.restarts + 1,
+        calls=before.calls + bill.calls,
+        input_tokens=before.input_tokens + bill.input_tokens,
+        cached_tokens=before.cached_tokens + bill.cached_tokens,
+        output_tokens=before.output_tokens + bill.output_tokens,
+        cost_microusd=before.cost_microusd + bill.cost_microusd,
+        unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
+        energy_uj=before.energy_uj + exited.used_uj,
+        bits_q32=before.bits_q32 + exited.bits_q32,
+        delay_ns=before.delay_ns + bill.delay_ns,
+        pids=(*before.pids, *exited.attempts.pids, exited.pid)[-PIDS_MAX:],
+    )

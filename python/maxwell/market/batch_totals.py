@@ -1,0 +1,72 @@
+"""Tracks the cost of each batch's model calls against its `total_spend_max`.
+
+As with daily limits, a cost is counted when it is reserved, so a crash cannot cause undercounting.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+class TotalSpend(msgspec.Struct):
+    """A batch's limit, and the cost of its completed calls plus the reservations of the others."""
+
+    limit_microusd: int
+    spent_microusd: int = 0
+
+
+class BatchTotals:
+    """The totals of the unfinished batches that have one, by name. Other names are unlimited."""
+
+    def __init__(self) -> None:
+        self._by_batch: dict[str, TotalSpend] = {}
+        self._reserved: Counter[str] = Counter()
+        self._changed: set[str] = set()
+
+    def restore(self, rows: Mapping[str, TotalSpend]) -> None:
+        """Loads the state of a previous boot, whose open reservations count as spent."""
+        self._by_batch = dict(rows)
+
+    def take_changes(self) -> dict[str, TotalSpend | None]:
+        """Returns the rows modified since the last call; None marks a deletion."""
+        changed, self._changed = self._changed, set()
+        return {batch: self._by_batch.get(batch) for batch in changed}
+
+    def open(self, batch: str, limit_microusd: int, spent_microusd: int) -> None:
+        """Starts limiting a batch, which may have spent some of its total before a retry."""
+        self._by_batch[batch] = TotalSpend(limit_microusd, spent_microusd)
+        self._changed.add(batch)
+
+    def close(self, batch: str) -> None:
+        """Forgets a batch that has finished."""
+        del self._reserved[batch]
+        if self._by_batch.pop(batch, None) is not None:
+            self._changed.add(batch)
+
+    def remaining_microusd(self, batch: str) -> int | None:
+        """Returns what calls may still reserve: None if unlimited, negative if exceeded."""
+        row = self._by_batch.get(batch)
+        return None if row is None else row.limit_microusd - row.spent_microusd
+
+    def spent_microusd(self, batch: str) -> int:
+        """Returns the cost of a batch's calls, without those in flight."""
+        row = self._by_batch.get(batch)
+        return 0 if row is None else row.spent_microusd - self._reserved[batch]
+
+    def reserve(self, batch: str, microusd: int) -> None:
+        """Counts a reservation, or frees one if it is negative. It must have been found to fit."""
+        if microusd and (row := self._by_batch.get(batch)) is not None:
+            row.spent_microusd += microusd
+            self._reserved[batch] += microusd
+            self._changed.add(batch)
+
+    def spend(self, batch: str, microusd: int) -> None:
+        """Makes a part of a reservation final."""
+        if batch in self._by_batch:
+            self._reserved[batch] -= microusd

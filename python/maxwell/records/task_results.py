@@ -1,0 +1,57 @@
+"""The tasks of a batch: their list, and the outcome and usage of each."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
+PIDS_MAX: Final = 64
+
+
+class TaskList(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The tasks of a batch. A job's index is the number of its row, starting at 1."""
+
+    columns: list[str]
+    rows: list[list[str]] = []
+    variables: list[str] | None = None
+    """The names in `env` whose values have placeholders; all of them if omitted."""
+
+
+class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A task's latest outcome, and its usage over all restarts and retries."""
+
+    outcome: TaskState
+    cause: str = ""
+    """The `Cause` of a failure or cancellation."""
+    reason: str = ""
+    """The same in words."""
+    exit_code: int | None = None
+    attempts: int = 0
+    calls: int = 0
+    input_tokens: int = 0
+    cached_tokens: int = 0
+    output_tokens: int = 0
+    cost_microusd: int = 0
+    unconfirmed_microusd: int = 0
+    """The part of the cost that was assumed for calls whose usage is unknown."""
+    energy_uj: int = 0
+    """Local energy, plus the estimate for model calls."""
+    bits_q32: int = 0
+    """The verified bits, in units of 2^-32."""
+    delay_ns: int = 0
+    """How long its calls waited for rate limits and funds."""
+    pids: tuple[int, ...] = ()
+    """The process numbers of its latest 64 attempts, oldest first."""
+
+
+class Task(msgspec.Struct, frozen=True, kw_only=True):
+    """A row of a batch's table. The usage of an active task omits its current attempt."""
+
+    index: int
+    name: str
+    """The name of its job."""
+    values: dict[str, str] = {}
+    """Its row of the task list, by column."""
+    result: TaskResult
