@@ -32,13 +32,16 @@ def processes_csv(record: RunRecord) -> bytes:
 
 def spreadsheet_csv(columns: Iterable[str], rows: Iterable[Iterable[object]]) -> bytes:
     """Encodes a table without formulas. The BOM makes spreadsheets read it as UTF-8."""
+    return csv_lines([columns, *rows]).encode("utf-8-sig")
+
+
+def csv_lines(rows: Iterable[Iterable[object]]) -> str:
+    """Formats rows as CSV without formulas."""
     buffer = io.StringIO(newline="")
-    writer = csv.writer(buffer)
-    writer.writerow(columns)
-    writer.writerows(
+    csv.writer(buffer).writerows(
         [escape_formula(cell) if isinstance(cell, str) else cell for cell in row] for row in rows
     )
-    return buffer.getvalue().encode("utf-8-sig")
+    return buffer.getvalue()
 
 
 def _row(process: ProcessRecord) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""`maxwell report`: shows daily usage per account."""
+"""`maxwell report`: shows daily usage per account, or the tasks of a batch."""
 
 from __future__ import annotations
 
@@ -8,20 +8,31 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
 import click
+from click.core import ParameterSource
 
-from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.daemon_connection import (
+    complete_node_process,
+    connect,
+    json_option,
+    node_option,
+    print_json,
+)
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from datetime import date
 
     from maxwell.api.daily_usage import AccountDay
+    from maxwell.client.sync import SyncProcess
+    from maxwell.records.task_results import Task
 
 
 @click.command()
+@click.argument("batch", required=False, shell_complete=complete_node_process)
 @click.option(
     "--since",
     default="30d",
@@ -41,19 +52,41 @@ if TYPE_CHECKING:
 @json_option
 @node_option
 @common_options
-def command(*, since: str, until: str, csv: bool, local: bool, json: bool, node: str | None) -> int:
-    """Show daily usage per account: energy, cost, results and model calls.
+def command(
+    *,
+    batch: str | None,
+    since: str,
+    until: str,
+    csv: bool,
+    local: bool,
+    json: bool,
+    node: str | None,
+) -> int:
+    """Show daily usage per account, or the result of each task of a batch.
 
-    In a cluster, covers all nodes and lists each job under the account or grant that paid for it.
-    Dates are in UTC. If the node is stopped, reads its state database directly. For a single run,
-    see `report.json` in the run directory or use `maxwell why`.
+    With BATCH, prints one row per task: its input columns, outcome, cause, attempts, tokens, cost,
+    energy and verified bits. Usage includes restarts and retries.
+
+    Otherwise, shows energy, cost, results and model calls. In a cluster, covers all nodes and lists
+    each job under the account or grant that paid for it. Dates are in UTC. If the node is stopped,
+    reads its state database directly. For a single run, see `report.json` in the run directory or
+    use `maxwell why`.
 
     \b
     Examples:
       maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
+      maxwell report eval --csv > results.csv
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
+    if batch is not None:
+        source = click.get_current_context().get_parameter_source
+        for option in ("since", "until", "local"):
+            if source(option) is not ParameterSource.DEFAULT:
+                raise click.UsageError(f"--{option} does not apply to a batch")
+        with connect(node) as client:
+            _print_tasks(client.process(batch), csv=csv, json=json)
+        return 0
     first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]
     if first > last:
         raise ConfigError(
@@ -73,6 +106,46 @@ def command(*, since: str, until: str, csv: bool, local: bool, json: bool, node:
     else:
         sys.stderr.write(f"maxwell: no usage recorded from {first} to {last}\n")
     return 0
+
+
+def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
+    from itertools import chain
+
+    from maxwell.observe.task_table import TaskTable
+
+    if not (progress := batch.info().batch):
+        raise ConfigError(
+            f"{batch.name!r} is not a batch",
+            code="MX1009",
+            hint=f"use `maxwell why {batch.name}` for a single job",
+        )
+    tasks = _all_tasks(batch, progress.count)
+    tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
+    table, write = TaskTable(progress.columns), sys.stdout.buffer.write
+    if csv:
+        write(table.csv_header())
+        for task in tasks:
+            write(table.csv_rows([task]))
+    elif json:
+        for place, task in enumerate(tasks):
+            write((b",\n" if place else b"[\n") + table.json_row(task))
+        write(b"\n]\n")
+    else:
+        sys.stdout.writelines(f"{line}\n" for line in table.text_lines(tasks))
+
+
+def _all_tasks(batch: SyncProcess, count: int) -> Iterator[Task]:
+    """Yields a batch's tasks, and raises `NodeError` if fewer than `count` arrive."""
+    received = 0
+    for task in batch.tasks():
+        received += 1
+        yield task
+    if received < count:
+        raise NodeError(
+            f"the table of {batch.name!r} broke off after {received:,} of {count:,} tasks",
+            code="MX2001",
+            hint="check the node with `maxwell status`, and run the command again",
+        )
 
 
 def _days(node: str | None, since: date, until: date, *, local: bool) -> list[AccountDay]:

@@ -31,7 +31,7 @@ from maxwell.daemon.http.job_exec import ExecService
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
-from maxwell.daemon.http.routes import LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
+from maxwell.daemon.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.upload import receive_upload
@@ -173,16 +173,25 @@ class Handlers:
 
     async def tasks(self, request: Request) -> Response:
         """Streams a batch's table."""
+        is_csv = _query(request, "tasks").flag("csv")
 
         async def page(after: int) -> list[Task]:
             return (await self._engine.request(GetTasks(_name(request), after), TaskPage)).tasks
 
         async def lines(tasks: list[Task]) -> AsyncIterator[bytes]:
+            encode = msgspec.json.Encoder().encode_lines
+            if is_csv:
+                from maxwell.observe.task_table import TaskTable
+
+                table = TaskTable(tasks[0].values)
+                encode = table.csv_rows
+                yield table.csv_header()
             while tasks:
-                yield msgspec.json.Encoder().encode_lines(tasks)
+                yield encode(tasks)
                 tasks = await page(tasks[-1].index)
 
-        return ClosingStreamingResponse(lines(await page(0)), LINES_TYPE, lambda: None)
+        media_type = CSV_TYPE if is_csv else LINES_TYPE
+        return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
 
     async def retry_submission(self, request: Request) -> Response:
         kept = await self._engine.request(GetRetrySubmission(_name(request)), messages.Text)

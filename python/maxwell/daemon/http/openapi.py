@@ -98,7 +98,10 @@ def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str,
     response: dict[str, object] = {"description": route.text}
     if isinstance(route.response, JsonLines):
         kinds = [schemas[repr(kind)] for kind in route.response.kinds]
-        response["content"] = {LINES_TYPE: {"schema": {"anyOf": kinds}}}
+        content: dict[str, object] = {LINES_TYPE: {"schema": {"anyOf": kinds}}}
+        if route.response.alternative:
+            content[route.response.alternative] = {}
+        response["content"] = content
     elif isinstance(route.response, ContentTypes):
         response["content"] = {kind: {} for kind in route.response.names}
     elif route.response is not None:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
+CSV_TYPE: Final = "text/csv"
 LINES_TYPE: Final = "application/x-ndjson"
 HTML_TYPE: Final = "text/html; charset=utf-8"
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -32,6 +33,8 @@ class JsonLines(NamedTuple):
     """Describes a newline-delimited JSON response by its record types."""
 
     kinds: tuple[type, ...]
+    alternative: str = ""
+    """A content type that a query parameter selects instead."""
 
 
 class ContentTypes(NamedTuple):
@@ -212,7 +215,8 @@ ROUTES: Final[Sequence[Route]] = (
         "GET",
         f"{_PROCESS_PATH}/tasks",
         "List the values, outcome and usage of each task of a batch",
-        JsonLines((Task,)),
+        JsonLines((Task,), alternative=CSV_TYPE),
+        parameters=(Parameter("csv", "Return CSV, as `maxwell report BATCH --csv` prints it"),),
         error_statuses=(400, 404),
     ),
     Route(

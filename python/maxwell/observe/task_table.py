@@ -1,0 +1,98 @@
+"""Formats the tasks of a batch as CSV, JSON or text, one row at a time."""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.observe.call_table import label
+from maxwell.observe.number_format import bits, joules
+from maxwell.observe.process_csv import csv_lines
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from maxwell.records.task_results import Task
+
+RESULT_COLUMNS: Final = (
+    "outcome", "cause", "reason", "exit_code", "attempts", "calls", "input_tokens", "cached_tokens",
+    "output_tokens", "cost_microusd", "unconfirmed_microusd", "energy_uj", "bits_q32",
+)  # fmt: skip
+"""The exported fields of `TaskResult`."""
+_result_cells: Final = attrgetter(*RESULT_COLUMNS)
+_USAGE_TITLES: Final = (
+    "exit", "attempts", "calls", "in", "out", "cost", "unconfirmed", "energy", "verified",
+)  # fmt: skip
+_MEASURED_ROWS: Final = 1_000
+
+
+class TaskTable:
+    """Exports tasks whose list has `columns`.
+
+    An input column with the name of one of the table's own gets the prefix `task_`.
+    """
+
+    def __init__(self, columns: Iterable[str]) -> None:
+        self._columns = tuple(columns)
+        own = {"index", "name", *RESULT_COLUMNS}
+        taken = own | set(self._columns)
+        self._titles: list[str] = []
+        for column in self._columns:
+            title = column
+            while column in own and title in taken:
+                title = f"task_{title}"
+            taken.add(title)
+            self._titles.append(title)
+        self.header: Final = ("index", "name", *self._titles, *RESULT_COLUMNS)
+
+    def csv_header(self) -> bytes:
+        """Starts with a byte order mark, which makes spreadsheets read the file as UTF-8."""
+        return csv_lines([self.header]).encode("utf-8-sig")
+
+    def csv_rows(self, tasks: Iterable[Task]) -> bytes:
+        return csv_lines(map(self._row, tasks)).encode()
+
+    def json_row(self, task: Task) -> bytes:
+        return msgspec.json.encode(dict(zip(self.header, self._row(task), strict=True)))
+
+    def text_lines(self, tasks: Iterable[Task]) -> Iterator[str]:
+        """Yields a header and a line per task. Columns fit the first rows, and widen later."""
+        titles = ("index", "name", *map(label, self._titles), "outcome", *_USAGE_TITLES, "cause")
+        numbers = range(len(titles) - len(_USAGE_TITLES) - 1, len(titles) - 1)
+        rows = map(self._cells, tasks)
+        first = [titles, *islice(rows, _MEASURED_ROWS)]
+        widths = [max(map(len, column)) for column in zip(*first, strict=True)]
+        for row in chain(first, rows):
+            widths = list(map(max, widths, map(len, row)))
+            yield "  ".join(
+                cell.rjust(width) if place in numbers else cell.ljust(width)
+                for place, (cell, width) in enumerate(zip(row, widths, strict=True))
+            ).rstrip()
+
+    def _values(self, task: Task) -> list[str]:
+        return [task.values.get(column, "") for column in self._columns]
+
+    def _row(self, task: Task) -> Sequence[object]:
+        return (task.index, task.name, *self._values(task), *_result_cells(task.result))
+
+    def _cells(self, task: Task) -> Sequence[str]:
+        result = task.result
+        counts = (result.attempts, result.calls, result.input_tokens, result.output_tokens)
+        costs = (result.cost_microusd, result.unconfirmed_microusd)
+        cause = ": ".join(filter(None, (result.cause, result.reason)))
+        return (
+            str(task.index),
+            task.name,
+            *map(label, self._values(task)),
+            result.outcome,
+            "–" if result.exit_code is None else str(result.exit_code),
+            *(f"{count:,}" for count in counts),
+            *(format_cost(cost, exact=True) if cost else "–" for cost in costs),
+            joules(result.energy_uj) if result.energy_uj else "–",
+            bits(result.bits_q32) if result.bits_q32 else "–",
+            cause if cause.isprintable() else repr(cause)[1:-1],
+        )
