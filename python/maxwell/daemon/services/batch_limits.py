@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.gateway.scheduling.start_window import FIRST_JOBS
 from maxwell.records.exit_causes import Cancellation
 from maxwell.units import format_cost, format_count
 
@@ -16,6 +15,12 @@ if TYPE_CHECKING:
 
 _BLOCKING_CAUSES: Final = frozenset({"spend_max", "budget_exhausted", "provider_credit"})
 TOTAL_WAIT: Final = "leaving the rest of --total-spend-max to the jobs that are running"
+_ASSUMED_COST_MICROUSD: Final = 1_000_000
+"""What a task may cost before any has ended: about twice the mean of recorded SWE-bench runs."""
+_RUNNING_FACTOR: Final = 3
+"""The mean costs kept for a running task. Long tasks accumulate among those that are running."""
+_FIRST_JOBS_MIN: Final = 2
+_FAILURES_PER_JOB: Final = 8
 
 
 def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
@@ -30,10 +35,19 @@ def total_has_room(config: ProcessConfig, cursor: BatchCursor, spent_microusd: i
     """Returns whether the total is likely to cover one more task after those that are running."""
     if (limit := config.total_spend_max_microusd) is None:
         return True
-    if not (spent_microusd or cursor.succeeded or cursor.failed):  # Nothing is known yet.
-        return not config.has_default_parallel or len(cursor.active) < FIRST_JOBS
-    needed = expected_cost_microusd(cursor, spent_microusd) * (len(cursor.active) + 1)
-    return needed <= limit - spent_microusd and spent_microusd < limit
+    left, active = limit - spent_microusd, len(cursor.active)
+    needed = expected_cost_microusd(cursor, spent_microusd) * (1 + _RUNNING_FACTOR * active)
+    return needed <= left and left > 0 and active < _trusted_jobs(config, cursor, left)
+
+
+def _trusted_jobs(config: ProcessConfig, cursor: BatchCursor, left_microusd: int) -> int:
+    """Returns how many jobs may run, given that an estimate from few tasks can be far too low.
+
+    Each task that runs to its end adds a job. Failures that cost nothing say little about the rest.
+    """
+    assumed = min(config.spend_max_microusd or _ASSUMED_COST_MICROUSD, _ASSUMED_COST_MICROUSD)
+    known = max(cursor.succeeded, cursor.paying_tasks) + cursor.failed // _FAILURES_PER_JOB
+    return max(_FIRST_JOBS_MIN, left_microusd // assumed) + known
 
 
 def total_exhausted(
