@@ -72,7 +72,7 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     is_retry: bool = False
     """Whether to run the unsuccessful tasks of the finished batch that `process` names."""
     withheld_env: list[str] = []
-    """The variables that the node did not keep for a retry. The node ignores it."""
+    """The variables that the node did not keep for a retry, and will not keep this time."""
 
     def __post_init__(self) -> None:
         # Authorization and placement recognize a command by its key, also for an entry point.

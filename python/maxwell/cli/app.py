@@ -51,6 +51,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         "submit": Subcommand(
             "maxwell.cli.commands.submit", "Submit a command, a module or a fleet file to a node."
         ),
+        "retry": Subcommand(
+            "maxwell.cli.commands.retry", "Run the failed and cancelled tasks of a batch again."
+        ),
         "race": Subcommand(
             "maxwell.cli.commands.race", "Run many trials on one budget and find the best."
         ),

@@ -6,6 +6,7 @@ import asyncio
 import socket
 import warnings
 from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import aiohttp
@@ -31,7 +32,7 @@ from maxwell.client import requests
 from maxwell.client.handle import START_POLL_S, Handle, ignore_warning, published_ports
 from maxwell.client.keepalive import keep_alive
 from maxwell.client.log_decoder import LineDecoder, OutputCollector
-from maxwell.client.submission import Terms, fleet_submission, submission
+from maxwell.client.submission import Terms, client_submission, fleet_submission
 from maxwell.client.unsent_data import UnsentData
 from maxwell.errors import NodeError
 
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
 
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
+    from maxwell.client.retry import RetryTerms
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
     from maxwell.records.task_results import Task
@@ -111,7 +113,9 @@ class AsyncNode:
             MaxwellError: the node rejected the job; the subclass matches the error code.
             NodeError: MX2001 if the node is unreachable.
         """
-        return (await self.send(submission(target, terms, is_away=self.address.is_remote)))[0]
+        build = partial(client_submission, target, terms, self.address, self.on_warning)
+        work = build() if terms.get("tasks") is None else await asyncio.to_thread(build)
+        return (await self.send(work))[0]
 
     async def submit_fleet(self, path: str | os.PathLike[str]) -> list[AsyncProcess]:
         """Submits every process in a fleet file."""
@@ -127,6 +131,10 @@ class AsyncNode:
             work, files = await asyncio.to_thread(
                 pack, work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
             )
+            if self.address.requires_upload and "count" in (work.process or {}):
+                from maxwell.client.upload_sources import record_uploads
+
+                record_uploads(work.files)
             for digest, content in files.items():
                 await self._upload(digest, content)
         names = (await self.ask(requests.submit(work))).processes
@@ -325,6 +333,28 @@ class AsyncProcess(Handle):
     async def kill(self, reason: str | None = None) -> Process:
         """Terminates the process."""
         return await self._node.ask(requests.kill(self.name, reason))
+
+    async def retry(self, **terms: Unpack[RetryTerms]) -> Self:
+        """Runs a finished batch's failed and cancelled tasks again, and returns this handle.
+
+        Does nothing if every task has succeeded.
+
+        Args:
+            terms: the options to change; see `maxwell.client.retry.RetryTerms`.
+
+        Raises:
+            ConfigError: MX1004 if a key is missing, MX1006 if the total is already spent.
+            NodeError: MX2005 if the batch is still running.
+        """
+        from maxwell.client.retry import has_tasks_left, retry_submission
+
+        node = self._node
+        if has_tasks_left(await self.info()):
+            kept = await node.ask(requests.retry_submission(self.name))
+            arguments = (kept, terms, node.address, node.on_warning)
+            await node.send(await asyncio.to_thread(retry_submission, *arguments))
+        self.ending = None
+        return self
 
     async def pause(self) -> Process:
         """Pauses the job until `resume`."""

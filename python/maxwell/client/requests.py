@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 from urllib.parse import quote
@@ -46,6 +47,7 @@ _NOT_FOUND: Final = 404
 _BUSY: Final = 503
 _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
+_NEWER_SETTING: Final = re.compile(r"unknown (?:field `tasks`|key '(?:total_spend|failures)_max')")
 
 
 class ApiRequest(NamedTuple, Generic[T]):
@@ -314,7 +316,8 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
             return NodeError(f"{address} has too many connections", hint="try again later")
         return _protocol_error(address, f"status {reply.status}", reply)
     raised = _to_exception(error)
-    if reply.status == _NOT_FOUND and raised.code == "MX1001":
+    is_unknown = reply.status == _NOT_FOUND and raised.code == "MX1001"
+    if is_unknown or _NEWER_SETTING.search(raised.message):
         raised.hint = "the node runs an older version that lacks this feature; upgrade it"
     versions = _version_hint(reply)
     if versions and raised.code in _VERSION_MISMATCH_CODES:

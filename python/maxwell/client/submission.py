@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import os
 from subprocess import PIPE
-from typing import TYPE_CHECKING, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 
 from maxwell.api.models import Submission
 from maxwell.config.job_options import JOB_OPTIONS, OPTIONS_BY_FLAG_WORD, OPTIONS_BY_KEY
-from maxwell.config.job_rules import is_enabled, process_table
+from maxwell.config.job_rules import is_enabled, process_table, requests_vm
 from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.api.node_address import Address
     from maxwell.records.task_results import TaskList
@@ -116,8 +116,11 @@ class Terms(TypedDict, total=False):
 
     If omitted, up to 1,024 do, or under a dollar limit as many as the provider has room for.
     """
-    tasks: TaskList | None
-    """The tasks of a batch, with one job for each row."""
+    tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
+    """Runs a batch with one job for each task: a CSV, JSON Lines or text file, dicts or strings.
+
+    Columns fill `{name}` in the arguments, `env` and `cwd`; a string is the column `task`.
+    """
     total_spend_max: str | None
     """Limit on the cost of all the batch's model calls, across restarts and retries."""
     failures_max: int | None
@@ -138,6 +141,27 @@ _PLAIN_OPTIONS: Final = tuple(
 """The options whose values go to the node unchanged."""
 
 
+def client_submission(
+    target: str | os.PathLike[str] | Sequence[str],
+    terms: Terms,
+    address: Address,
+    on_warning: Callable[[str], None],
+) -> Submission:
+    """Builds the submission for a call of `submit`, first reading its tasks."""
+    is_command = not isinstance(target, str | os.PathLike)
+    if terms.get("tasks") is not None:
+        from maxwell.client.task_list import make_base_directory, read_task_list
+
+        words = [*(target if is_command else [target]), *terms.get("args", ())]
+        tasks = read_task_list([*map(str, words)], terms, on_warning)
+        terms = {**terms, "tasks": tasks}
+        if is_command and not (address.requires_upload or terms.get("carry")):
+            make_base_directory(tasks, os.fspath(terms.get("cwd") or ""))
+    if is_command:
+        terms = _with_virtual_environment(terms, address)
+    return submission(target, terms, is_away=address.is_remote)
+
+
 def submission(
     target: str | os.PathLike[str] | Sequence[str], terms: Terms, *, is_away: bool = False
 ) -> Submission:
@@ -146,7 +170,7 @@ def submission(
     Args:
         target: a module path, or a command as an argument list. With `image`, an empty list runs
             its entry point.
-        terms: job options.
+        terms: job options, in which `tasks` must be a `TaskList`.
         is_away: whether the node is remote, in which case a command gets the node's environment.
 
     Raises:
@@ -174,13 +198,16 @@ def submission(
         is_isolated = is_enabled(process, "confine") or "image" in process
         if not (is_away or terms.get("carry") or is_isolated):
             process["env_only"] = True
-            env = _utf8_variables(os.environ if env is None else env)
+            env = utf8_variables(os.environ if env is None else env)
     if env:
         process["env"] = dict(env)
     if isinstance(stdin, str):
         process["stdin"] = stdin
     has_default_parallel = False
-    if (count := terms.get("count")) is not None and "parallel" not in process:
+    count, tasks = terms.get("count"), cast("TaskList | None", terms.get("tasks"))
+    if tasks is not None and count is None:
+        count = process["count"] = len(tasks.rows)
+    if count is not None and "parallel" not in process:
         from maxwell.config.batches import COUNT_MAX
 
         process["parallel"] = max(1, min(count, COUNT_MAX))
@@ -196,7 +223,7 @@ def submission(
         carry=bool(terms.get("carry")),
         masked_files=list(terms.get("masked_files", ())),
         has_default_parallel=has_default_parallel,
-        tasks=terms.get("tasks"),
+        tasks=tasks,
     )
 
 
@@ -206,6 +233,7 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     An unconfined command on this machine gets all of them. A confined one gets the model providers'
     settings if it has a limit or a model server; the sandbox then sees only substitutes.
     """
+    terms = _with_virtual_environment(terms, address)
     variables = terms.get("env") or {}
     if address.requires_upload or terms.get("carry"):
         return terms
@@ -220,13 +248,29 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     return {**terms, "env": with_providers(variables, environ)}
 
 
+def _with_virtual_environment(terms: Terms, address: Address) -> Terms:
+    """Gives a confined command the caller's PATH if that has a virtual environment.
+
+    The sandbox mounts the environment and the interpreter that it finds there.
+    """
+    is_here = address.socket and not (terms.get("carry") or requests_vm(terms))
+    path = os.environ.get("PATH", "")
+    if not (is_here and terms.get("confine")) or not any(
+        os.path.exists(f"{directory}/../{marker}")
+        for directory in path.split(":")
+        for marker in ("pyvenv.cfg", "conda-meta")
+    ):
+        return terms
+    return {**terms, "env": {**utf8_variables({"PATH": path}), **(terms.get("env") or {})}}
+
+
 def fleet_submission(path: str | os.PathLike[str]) -> Submission:
     """Builds the submission for a fleet file."""
     file = os.path.abspath(path)
     return Submission(fleet=file, folder=os.path.dirname(file))
 
 
-def _utf8_variables(environ: Mapping[str, str]) -> dict[str, str]:
+def utf8_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Drops environment variables that are not valid UTF-8, which JSON cannot encode."""
     return {
         name: value

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.exec_sync import SyncExec
+    from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.call_list import ModelCall
@@ -61,7 +62,7 @@ class SyncNode:
 
     Attributes:
         on_send: called before each file upload, which may be slow.
-        on_warning: called with each warning about files that were not uploaded or written back.
+        on_warning: called with each warning about tasks, or files that were not copied.
             Unless it is set, `copy_in` and `copy_out` use `warnings.warn`.
         missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
             `all peers` if the node has no contact with its cluster.
@@ -103,9 +104,9 @@ class SyncNode:
             MaxwellError: the node rejected the job; the subclass matches the error code.
             NodeError: MX2001 if the node is unreachable.
         """
-        from maxwell.client.submission import submission
+        from maxwell.client.submission import client_submission
 
-        return self.send(submission(target, terms, is_away=self.address.is_remote))[0]
+        return self.send(client_submission(target, terms, self.address, self.on_warning))[0]
 
     def submit_fleet(self, path: str | os.PathLike[str]) -> list[SyncProcess]:
         """Submits every process in a fleet file."""
@@ -123,6 +124,10 @@ class SyncNode:
             work, files = pack(
                 work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
             )
+            if self.address.requires_upload and "count" in (work.process or {}):
+                from maxwell.client.upload_sources import record_uploads
+
+                record_uploads(work.files)
             for digest, content in files.items():
                 self._upload(digest, content)
         return [SyncProcess(self, name) for name in self.ask(requests.submit(work)).processes]
@@ -338,6 +343,27 @@ class SyncProcess(Handle):
     def kill(self, reason: str | None = None) -> Process:
         """Terminates the process."""
         return self._node.ask(requests.kill(self.name, reason))
+
+    def retry(self, **terms: Unpack[RetryTerms]) -> Self:
+        """Runs a finished batch's failed and cancelled tasks again, and returns this handle.
+
+        Does nothing if every task has succeeded.
+
+        Args:
+            terms: the options to change; see `maxwell.client.retry.RetryTerms`.
+
+        Raises:
+            ConfigError: MX1004 if a key is missing, MX1006 if the total is already spent.
+            NodeError: MX2005 if the batch is still running.
+        """
+        from maxwell.client.retry import has_tasks_left, retry_submission
+
+        node = self._node
+        if has_tasks_left(self.info()):
+            kept = node.ask(requests.retry_submission(self.name))
+            node.send(retry_submission(kept, terms, node.address, node.on_warning))
+        self.ending = None
+        return self
 
     def pause(self) -> Process:
         """Pauses the job until `resume`."""

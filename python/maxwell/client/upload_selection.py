@@ -93,6 +93,9 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
     files: dict[str, UploadFile] = {}
     names: dict[str, str] = {}
     base = Path(submission.folder)
+    is_batch = "count" in (submission.process or {})
+    if is_away and is_batch:
+        submission = _with_absolute_files(submission)
     processes = [submission.process] if submission.process is not None else []
 
     def add(name: str, path: Path) -> None:
@@ -131,7 +134,20 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
                 add(name, resolve_file(name, base))
             elif name and _KIND.match(name) is None:
                 add(name, resolve_module(name, base))
+    if is_batch and submission.directory:  # `files` has the directory's local path.
+        names |= submission.files
     return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
+
+
+def _with_absolute_files(work: Submission) -> Submission:
+    """Names a batch's files so that a retry finds them from any directory."""
+    base, process = Path(work.folder), dict(work.process or {})
+    for key in FILE_KEYS:
+        name = process.get(key)
+        if isinstance(name, str) and name and _KIND.match(name) is None:
+            process[key] = str((resolve_module if key == "module" else resolve_file)(name, base))
+    inputs = {guest: str(resolve_file(name, base)) for guest, name in work.inputs.items()}
+    return replace(work, process=process, inputs=inputs)
 
 
 def tables_of(tables: Mapping[str, object], kind: str) -> list[dict[str, object]]:

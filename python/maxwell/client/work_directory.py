@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from maxwell.api.models import DIRECTORY_BYTES_MAX
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.config.exclusions import directory_patterns, requested_patterns
+from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import file_name
 from maxwell.util.archive.directory_tarball import (
@@ -62,6 +63,11 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
         ConfigError: MX2022 if it is too large, MX1060 if it is private, MX1101 if it is unreadable.
     """
     directory = local_directory(work)
+    folder = str((work.process or {}).get("folder", ""))
+    if work.tasks is not None and TaskTemplate(work.tasks.columns).is_in(folder):
+        raise ConfigError(
+            "tasks: a working directory that is copied cannot have placeholders", code="MX1009"
+        )
     if Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(directory):
         raise ConfigError(
             f"cannot upload {directory}: it contains your home directory", code="MX1060", hint=_HINT
@@ -92,7 +98,8 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
     if rules.matches(IGNORE_FILE, is_directory=False):  # Otherwise the node reads the file.
         process["exclude"] = list(patterns)
-    work = replace(work, process=process, directory=digest, masked_files=[])
+    files = {str(directory): digest} if "count" in process else {}  # A retry uploads it again.
+    work = replace(work, process=process, directory=digest, files=files, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
 
 

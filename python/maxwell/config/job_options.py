@@ -161,17 +161,18 @@ JOB_OPTIONS: Final = (
     JobOption("command", schema=1, read=_texts, is_grantable=True, pins="unless_carried"),
     JobOption(
         "energy_max", schema=2, read=_positive_energy, field="energy_max_uj", is_grantable=True,
-        flag=Flag("--energy-max", "ENERGY", LIMITS, "run submit race",
+        flag=Flag("--energy-max", "ENERGY", LIMITS, "run submit race retry",
             "Lifetime limit on everything one job pays for, model calls included, such as 100kJ."),
     ),
     JobOption(
         "spend_max", schema=1, read=lambda table, key: table.cost_microusd(key),
         field="spend_max_microusd", workload="command", is_grantable=True,
-        flag=Flag("--spend-max", "COST", LIMITS, "run submit",
+        flag=Flag("--spend-max", "COST", LIMITS, "run submit retry",
             "Lifetime limit on the cost of a command's model calls, such as 0.50USD."),
     ),
     JobOption(
         "on_spend_max", schema=4, workload="command", requires=("spend_max", None),
+        or_requires=("total_spend_max",),
         read=lambda table, key: table.choice(key, ON_SPEND_MAX, default="refuse"),
         flag=Flag("--on-spend-max", "ACTION", LIMITS, "submit",
             "Refuse a model call that does not fit in --spend-max, or pause the job until "
@@ -187,12 +188,12 @@ JOB_OPTIONS: Final = (
     JobOption(
         "deadline", schema=1, field="deadline_ns", is_grantable=True,
         read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
-        flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit",
+        flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit retry",
             "Time limit for the process, such as 75s."),
     ),
     JobOption(
         "memory_max", schema=1, is_grantable=True,
-        flag=Flag("--memory-max", "SIZE", LIMITS, "run submit race",
+        flag=Flag("--memory-max", "SIZE", LIMITS, "run submit race retry",
             "Memory limit, such as 64MiB."),
     ),
     JobOption(
@@ -216,13 +217,13 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "env", schema=1, is_grantable=True,
-        flag=Flag("--env", "NAME=VALUE", ENVIRONMENT, "run submit race",
+        flag=Flag("--env", "NAME=VALUE", ENVIRONMENT, "run submit race retry",
             "Set an environment variable. NAME alone passes its current value to a module or a "
             "sandboxed command.", repeats=True),
     ),
     JobOption(
         "env_file", schema=2, keyword="env_files",
-        flag=Flag("--env-file", "FILE", ENVIRONMENT, "run submit race",
+        flag=Flag("--env-file", "FILE", ENVIRONMENT, "run submit race retry",
             "Read variables from a file such as .env; --env overrides them.", repeats=True),
     ),
     JobOption("env_only", schema=1, read=_switch, workload="command"),
@@ -345,7 +346,7 @@ JOB_OPTIONS: Final = (
     JobOption(
         "funds", schema=1, read=lambda table, key: table.energy_uj(key, default=None),
         field="funds_uj", is_grantable=True,
-        flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit",
+        flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit retry",
             "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, or refills "
             "up to --energy-max, 10kJ with --spend-max, or 1MJ per GPU]"),
     ),
@@ -395,7 +396,7 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "parallel", schema=2, requires=("count", None), is_grantable=True,
-        flag=Flag("--parallel", "N", BATCHES, "submit",
+        flag=Flag("--parallel", "N", BATCHES, "submit retry",
             "Run at most N jobs of the batch at once and queue the rest.  [default: up to 1024; "
             "under a dollar limit, as many as the provider has room for]", values="count"),
     ),
@@ -403,13 +404,13 @@ JOB_OPTIONS: Final = (
         "total_spend_max", schema=6, read=lambda table, key: table.cost_microusd(key),
         field="total_spend_max_microusd", workload="command", requires=("count", None),
         is_grantable=True, pins="always",
-        flag=Flag("--total-spend-max", "COST", BATCHES, "submit",
+        flag=Flag("--total-spend-max", "COST", BATCHES, "submit retry",
             "Limit on the cost of all the batch's model calls, across restarts and retries."),
     ),
     JobOption(
         "failures_max", schema=6, requires=("count", None), is_grantable=True,
         read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=1_000_000),
-        flag=Flag("--failures-max", "N", BATCHES, "submit",
+        flag=Flag("--failures-max", "N", BATCHES, "submit retry",
             "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
     ),
     JobOption(

@@ -94,6 +94,8 @@ def conflicts(
             keys = [other, *(o.key for o in options if o.implies == other)]
             keys += option.or_requires if is_command else ()
             settings = " or ".join(_spell(name, value, syntax) for name in keys)
+            if other == "count" and syntax == "flag":
+                settings += " or --tasks"
             if option.applies_to_carry:
                 settings = f"{_spell(other, value, syntax)} or `maxwell submit --carry`"
             yield Conflict(key, "requires", f"requires {settings}")

@@ -81,7 +81,8 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         )
 
 
-_PLACEHOLDER: Final = re.compile(rf"\{{([^{{}}]{{1,{COLUMN_LENGTH_MAX}}})\}}")
+_PLACEHOLDER: Final = re.compile(rf"(?<!\$)\{{([^{{}}]{{1,{COLUMN_LENGTH_MAX}}})\}}")
+"""As in a race, a shell's `${name}` is not a placeholder."""
 
 
 def variable_name(column: str) -> str:
@@ -104,19 +105,21 @@ def split_folder(template: TaskTemplate, folder: str) -> tuple[str, str]:
     return folder[:start], folder[start:]
 
 
-def check_columns(columns: Sequence[str]) -> None:
+def check_columns(columns: Sequence[str], place: str = "tasks") -> None:
     """Raises `ConfigError` unless each column has its own placeholder and variable."""
     if not 1 <= len(columns) <= COLUMNS_MAX:
-        raise _invalid(f"expected 1 to {COLUMNS_MAX} columns, found {len(columns):,}")
+        raise _invalid(place, f"expected 1 to {COLUMNS_MAX} columns, found {len(columns):,}")
     seen: dict[str, str] = {}
     for column in columns:
         if not (column.isprintable() and _PLACEHOLDER.fullmatch(f"{{{column}}}")):
             raise _invalid(
+                place,
                 f"invalid column name {column[:80]!r}",
                 f"use 1 to {COLUMN_LENGTH_MAX} printable characters other than braces",
             )
         if (variable := variable_name(column)) in seen:
             raise _invalid(
+                place,
                 f"the columns {seen[variable]!r} and {column!r} would both set {variable}",
                 "rename one of them",
             )
@@ -150,15 +153,15 @@ def check_tasks(template: TaskTemplate, rows: Sequence[Sequence[str]]) -> TaskTe
     """
     check_columns(template.columns)
     if not 1 <= len(rows) <= BATCH_COUNT_MAX:
-        raise _invalid(f"expected 1 to {BATCH_COUNT_MAX:,} rows, found {len(rows):,}")
+        raise _invalid("tasks", f"expected 1 to {BATCH_COUNT_MAX:,} rows, found {len(rows):,}")
     for number, row in enumerate(rows, start=1):
         if problem := row_problem(template, row):
-            raise _invalid(f"row {number}: {problem}")
+            raise _invalid("tasks", f"row {number}: {problem}")
     return replace(template, size_bytes=len(msgspec.json.encode(rows)))
 
 
-def _invalid(text: str, hint: str | None = None) -> ConfigError:
-    return ConfigError(f"tasks: {text}", code="MX1006", hint=hint)
+def _invalid(place: str, text: str, hint: str | None = None) -> ConfigError:
+    return ConfigError(f"{place}: {text}", code="MX1006", hint=hint)
 
 
 def _make_directory(base: Path, relative: str) -> Path:

@@ -57,10 +57,10 @@ def decode_text(data: bytes, *, name: str) -> str:
     """
     bom, encoding = next((m for m in _BOMS if data.startswith(m[0])), (b"", "utf-8"))
     try:
-        text = data[len(bom) :].decode(encoding)
+        text = _with_lf(data[len(bom) :].decode(encoding))
     except UnicodeDecodeError as error:
         offset = error.start + len(bom)
-        line = data.count(b"\n", 0, offset) + 1
+        line = _with_lf(data[len(bom) : offset].decode(encoding)).count("\n") + 1
         raise ConfigError(
             f"{name}:{line}: invalid {encoding.upper()} at byte {offset}: "
             f"{data[offset : offset + 1]!r}",
@@ -73,4 +73,8 @@ def decode_text(data: bytes, *, name: str) -> str:
             code="MX1002",
             hint="save the file as UTF-8; it may be binary, or UTF-16 without a byte order mark",
         )
+    return text
+
+
+def _with_lf(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")

@@ -24,7 +24,7 @@ from maxwell.cli.options.workload_argument import TargetCommand, is_command_targ
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
 from maxwell.cli.ui.vm_progress import show_vm_preparation
-from maxwell.config.job_options import ENVIRONMENT, HEADINGS
+from maxwell.config.job_options import BATCHES, ENVIRONMENT, HEADINGS
 from maxwell.config.job_rules import is_enabled, requests_vm
 from maxwell.errors import ConfigError
 
@@ -32,7 +32,9 @@ if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.api.node_address import Address
     from maxwell.client.submission import Terms
+    from maxwell.client.sync import SyncNode
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.task_results import TaskList
 
 UPLOAD_NOTICE_BYTES: Final = 16 << 20
 """Minimum upload size that gets a progress message; it often takes over a second."""
@@ -40,6 +42,15 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 
 @click.command(cls=TargetCommand, headings=HEADINGS)
 @target_arguments
+@click.option(
+    "--tasks",
+    cls=Option,
+    heading=BATCHES,
+    metavar="FILE",
+    help="Run a batch with one job for each row of a CSV or JSON Lines file, or each line of a "
+    "text file; - is standard input. Columns fill {name} in the arguments, --env and --workdir, "
+    "and set MAXWELL_TASK_NAME. A line of text is {task}.",
+)
 @job_flags("submit")
 @click.option(
     "--wait",
@@ -85,6 +96,7 @@ def command(
       maxwell submit agent.wasm --energy-max 5J -- --verbose input.txt
       maxwell submit --vm --wait --energy-max 50J -- python agent.py
       maxwell submit --count 500 --parallel 4 -- sh -c 'gzip $MAXWELL_INDEX.csv'
+      maxwell submit --tasks tasks.csv --total-spend-max 50USD -- agent {prompt}
       sort < big.txt | maxwell submit --wait filter.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.client.submission import fleet_submission, submission
@@ -109,7 +121,7 @@ def command(
         )
     if is_command or is_script or is_module:
         options["confine"] |= is_script
-        check_flags("submit", options, is_command=not is_module)
+        _check_flags(options, is_command=not is_module)
     else:
         reject_with_fleet(context, options)
     if 0 < (bid := options["bid"] or 0) < 1:
@@ -118,14 +130,27 @@ def command(
         )
     env_files = options.pop("env_files")
     options["stdin"], options["files"] = _read_inputs(options["stdin"])
+    assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
     client = connect(node)
+    if options["tasks"] is not None:
+        from maxwell.client.task_list import read_task_list
+
+        words = [target, *options["args"]]
+        terms["tasks"] = read_task_list(words, terms, print_warning, assigned)
     if is_command or is_script:
         words = _script_command(target, terms, client.address) if is_script else [target]
         work = _command_submission(words, terms, env_files, client.address)
     else:
         work = submission(target, terms) if is_module else fleet_submission(target)
+    return send_work(client, work, settings, wait=wait, json=json)
+
+
+def send_work(
+    client: SyncNode, work: Submission, settings: Settings, *, wait: bool, json: bool
+) -> int:
+    """Submits work, and either waits for it or prints its names. Returns the exit code."""
     if settings.progress and not settings.quiet:
         client.on_send = _report_upload
     client.on_warning = print_warning
@@ -142,6 +167,14 @@ def command(
     else:
         sys.stdout.writelines(f"{name}\n" for name in names)
     return 0
+
+
+def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
+    if options["tasks"] is not None:
+        if options["count"] is not None:
+            raise click.UsageError("--tasks and --count are mutually exclusive")
+        options = {**options, "count": 1}  # The list is read only if the flags are valid.
+    check_flags("submit", options, is_command=is_command)
 
 
 def _script_command(script: str, terms: Terms, address: Address) -> list[str]:
@@ -175,9 +208,18 @@ def _command_submission(
     if address.socket:  # A remote node has other programs and files.
         from maxwell.executor.program_check import check_program
 
+        is_known = not requests_vm(terms)  # A VM looks the program up in its image.
+        if (tasks := cast("TaskList | None", terms.get("tasks"))) is not None:
+            from maxwell.client.task_list import make_base_directory
+            from maxwell.config.tasks import TaskTemplate
+
+            template = TaskTemplate(tasks.columns)
+            is_relative = "/" in words[0] and not os.path.isabs(words[0])
+            is_known &= not template.is_in(f"{directory}/{words[0]}" if is_relative else words[0])
+            directory = make_base_directory(tasks, directory or "") or None
         if directory is not None and not os.path.isdir(directory):
             raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
-        if not requests_vm(terms):  # A VM looks the program up in its image.
+        if is_known:
             check_program(words[0], {**os.environ, **(terms.get("env") or {})}, directory)
         if terms["confine"]:
             terms["masked_files"] = files_to_mask(env_files, directory or ".")

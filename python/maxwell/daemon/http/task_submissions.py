@@ -22,6 +22,7 @@ _SECRET_NAME: Final = re.compile(
 )
 _SECRET_VALUE: Final = re.compile(r"://[^/\s]*:[^/\s]*@|^sk-")
 """Matches a URL with a password, and most providers' keys."""
+_COLUMN: Final = re.compile(r"\{([\w .-]+)\}")
 
 
 def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
@@ -66,15 +67,21 @@ def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
         return ""
     process = dict(body.process)
     env = cast("dict[str, object]", process.get("env", {}))
-    withheld = [name for name, value in env.items() if _is_secret(name, str(value), tasks)]
+    withheld = [name for name, value in env.items() if _is_secret(name, str(value), body, tasks)]
     if withheld:
         process["env"] = {name: env[name] for name in env.keys() - withheld}
     kept = replace(body, id="", process=process, tasks=None, is_retry=True, withheld_env=withheld)
     return msgspec.json.encode(kept).decode()
 
 
-def _is_secret(name: str, value: str, tasks: TaskTemplate | None) -> bool:
-    if tasks is not None and tasks.is_in(value):
+def _is_secret(name: str, value: str, body: Submission, tasks: TaskTemplate | None) -> bool:
+    if name in body.withheld_env:
+        return True
+    if body.is_retry:  # Only the engine has the columns.
+        tasks = TaskTemplate(_COLUMN.findall(value))
+    elif tasks is not None and tasks.variables is not None and name not in tasks.variables:
+        tasks = None
+    if tasks is not None and tasks.is_in(value) and not _SECRET_VALUE.search(value):
         return False
     return bool(
         is_provider_variable(name) or _SECRET_NAME.search(name) or _SECRET_VALUE.search(value)

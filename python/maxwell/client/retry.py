@@ -1,0 +1,167 @@
+"""Completes the submission that a node kept for a batch with its caller's keys and limits."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, TypedDict, cast
+
+from msgspec.structs import replace
+
+from maxwell.client.submission import utf8_variables, with_caller_environment
+from maxwell.client.upload_selection import pack, uploads_directory
+from maxwell.client.upload_sources import was_uploaded
+from maxwell.config.job_rules import is_enabled, process_table
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.gateway.environment import is_provider_variable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.api.models import Process, Submission
+    from maxwell.api.node_address import Address
+    from maxwell.client.submission import Terms
+
+
+class RetryTerms(TypedDict, total=False):
+    """The options that a retry can change. They mean the same as in `Terms`."""
+
+    total_spend_max: str | None
+    """The new total, which includes what the batch has spent so far."""
+    spend_max: str | None
+    energy_max: str | None
+    funds: str | None
+    memory_max: str | None
+    deadline: str | None
+    parallel: int | None
+    failures_max: int | None
+    env: Mapping[str, str] | None
+    """Variables to add or replace. If omitted, keys come from the caller's environment."""
+
+
+def has_tasks_left(status: Process) -> bool:
+    """Returns whether a batch has tasks that have not succeeded.
+
+    Raises:
+        ConfigError: MX1009 if it is not a batch, or belongs to a grant that the caller lacks.
+    """
+    if not status.batch:
+        raise ConfigError(
+            f"{status.name!r} is not a batch",
+            code="MX1009",
+            hint="pass the name that `maxwell submit --tasks` or `--count` printed",
+        )
+    if status.batch.succeeded == status.batch.count:
+        return False
+    if "@" in status.name:  # A grant's holder sees names without the grant's ID.
+        raise ConfigError(
+            f"batch {status.name!r} belongs to a grant",
+            code="MX1009",
+            hint="set MAXWELL_GRANT to the grant that pays for it",
+        )
+    return True
+
+
+def retry_submission(
+    kept: Submission,
+    terms: RetryTerms,
+    address: Address,
+    on_warning: Callable[[str], None],
+    *,
+    inherits: bool | None = None,
+) -> Submission:
+    """Returns the submission that runs a batch's unsuccessful tasks.
+
+    Args:
+        kept: what the node kept of the batch's last submission.
+        terms: the options to change.
+        address: the node.
+        on_warning: called if the caller lacks a variable that the jobs may not need.
+        inherits: whether to take keys from this process's environment, as `maxwell submit` does.
+            By default, it does if the batch had keys and `terms` has no `env`.
+
+    Raises:
+        ConfigError: MX1001 for an unknown option, MX1004 if a key is missing, MX2023 if the
+            batch's files were not uploaded from here.
+    """
+    for word in sorted(terms.keys() - RetryTerms.__optional_keys__):
+        hint = choices_hint(word, RetryTerms.__optional_keys__)
+        raise ConfigError(f"a retry has no option {word!r}", code="MX1001", hint=hint)
+    process = (kept.process or {}) | process_table({**terms, "env": None})
+    given = terms.get("env")
+    if inherits is None:
+        inherits = given is None and bool(kept.withheld_env)
+    given = dict(given or {})
+    offered = _caller_variables(replace(kept, process=process), given, address) if inherits else {}
+    env = dict(cast("Mapping[str, str]", process.get("env", {})))
+    # A provider's address and key both come from the caller, so neither meets a stranger's.
+    env |= {k: v for k, v in offered.items() if k in kept.withheld_env or is_provider_variable(k)}
+    env |= given
+    _check_keys(process, [name for name in kept.withheld_env if name not in env], on_warning)
+    work = replace(
+        kept,
+        process=process | ({"env": env} if env else {}),
+        has_default_parallel=kept.has_default_parallel and terms.get("parallel") is None,
+    )
+    return _with_local_sources(work, address) if address.requires_upload else work
+
+
+def _caller_variables(
+    work: Submission, given: Mapping[str, str], address: Address
+) -> dict[str, str]:
+    """Returns the variables that `maxwell submit` would send with the same job."""
+    process = work.process or {}
+    if "command" not in process or (is_enabled(process, "confine") and not address.socket):
+        return {}
+    terms = cast("Terms", {**process, "env": given, "carry": work.carry})
+    return utf8_variables(with_caller_environment(terms, address).get("env") or {})
+
+
+def _check_keys(
+    process: Mapping[str, object], missing: list[str], on_warning: Callable[[str], None]
+) -> None:
+    # A job that inherited a whole environment has many secrets that are not meant for it.
+    needed = [name for name in missing if is_provider_variable(name) or "env_only" not in process]
+    if needed:
+        raise ConfigError(
+            f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
+            "which the node does not keep",
+            code="MX1004",
+            hint=f"pass each with --env NAME or --env-file, or in Python's env; --env {needed[0]}= "
+            "runs without a value",
+        )
+    if missing:
+        on_warning(
+            f"retrying without {', '.join(sorted(missing))}, which the node does not keep; pass "
+            "--env NAME=VALUE if the jobs need a value"
+        )
+
+
+def _with_local_sources(work: Submission, address: Address) -> Submission:
+    """Refers to the local files and directory again, because the node's uploads expire."""
+    uploaded, process = work.files, dict(work.process or {})
+    if work.directory:
+        paths = (path for path, digest in uploaded.items() if digest == work.directory)
+        process["folder"] = next(paths, "")
+    work = replace(work, process=process, files={}, directory="", folder="/")
+    checked = work
+    if folder := str(process.get("folder", "")) if uploaded else "":
+        checked = replace(work, directory=uploaded.get(folder, ""))
+    if checked.directory or uploads_directory(work, address):
+        if not (was_uploaded(folder, checked.directory) or folder == os.path.realpath(".")):
+            raise _foreign_upload(folder or "a directory")
+        # Without a grant, `folder` in the process would name a directory on the node.
+        del process["folder"]
+        work = replace(work, folder=folder)
+    bundle = pack(checked, is_away=True, has_grant=bool(address.grant))
+    for path, digest in bundle.work.files.items():
+        if digest != uploaded.get(path) and not was_uploaded(path, uploaded.get(path, "")):
+            raise _foreign_upload(path)
+    return work
+
+
+def _foreign_upload(path: str) -> ConfigError:
+    return ConfigError(
+        f"cannot upload {path!r} again: this machine has no record of uploading it for the batch",
+        code="MX2023",
+        hint="retry from the machine and the directory that submitted the batch",
+    )

@@ -1,0 +1,166 @@
+"""Turns the `tasks` option into a checked task list."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from itertools import chain
+from typing import TYPE_CHECKING, Final, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.client.task_file import TEXT_COLUMN, Row, file_name, object_rows, read_rows, task_error
+from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.config.tasks import (
+    LIST_BYTES_MAX,
+    TaskTemplate,
+    check_columns,
+    row_problem,
+    split_folder,
+    variable_name,
+)
+from maxwell.errors import ConfigError, choices_hint, near_miss
+from maxwell.records.task_results import TaskList
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from maxwell.client.submission import Terms
+
+_NAME_IN_BRACES: Final = re.compile(r"(?<!\$)\{([^\W\d][\w -]{0,63}|)\}")
+_VARIABLE: Final = re.compile(r"MAXWELL_TASK_\w+")
+_SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh"})
+
+
+def read_task_list(
+    words: Sequence[str],
+    terms: Terms,
+    on_warning: Callable[[str], None],
+    variables: Iterable[str] | None = None,
+) -> TaskList:
+    """Reads the `tasks` of a job, and warns about placeholders that are probably mistakes.
+
+    Args:
+        words: the command, or the module and its arguments.
+        terms: the job's options.
+        on_warning: called with each warning.
+        variables: the names in `env` that may have placeholders. By default, they are those
+            whose values do not come from this process's environment.
+
+    Raises:
+        ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large.
+    """
+    source, env = terms.get("tasks"), terms.get("env") or {}
+    assert source is not None
+    if isinstance(source, TaskList) and source.variables is not None:
+        variables = source.variables
+    elif variables is None:
+        variables = (name for name, value in env.items() if os.environ.get(name) != value)
+    names, folder = list(variables), os.fspath(terms.get("cwd") or "")
+    texts = [*words, folder, *(str(env.get(name, "")) for name in names)]
+    text = "\0".join(texts)
+    used = set(_VARIABLE.findall(text))
+
+    def is_used(column: str) -> bool:
+        return TaskTemplate([column]).is_in(text) or variable_name(column) in used
+
+    if isinstance(source, TaskList):
+        tasks = source
+    elif isinstance(source, str | os.PathLike):
+        path = os.fspath(cast("str | os.PathLike[str]", source))
+        tasks = _collect(read_rows(path, is_used, on_warning), file_name(path), folder)
+    else:
+        tasks = _collect(_python_rows(source), "tasks", folder)
+    for warning in chain(_name_warnings(text, tasks.columns), _shell_warnings(words, tasks)):
+        on_warning(warning)
+    return replace(tasks, variables=names)
+
+
+def make_base_directory(tasks: TaskList, folder: str) -> str:
+    """Returns the part of a working directory before its placeholders, created if there are any."""
+    base, below = split_folder(TaskTemplate(tasks.columns), folder)
+    if base and below:
+        try:
+            os.makedirs(base, exist_ok=True)
+        except OSError as error:
+            raise ConfigError(f"cannot create {base}: {error.strerror}", code="MX1015") from error
+    return base
+
+
+def _collect(rows: Iterator[Row], name: str, folder: str) -> TaskList:
+    """Checks each row as it is read, so that a list past a limit is not read to its end."""
+    header, first = next(rows, None), next(rows, None)
+    if header is None or first is None:
+        hint = "the first row of a CSV file names the columns, and each further row is a task"
+        raise task_error(name, "no tasks", hint if header and header.place != name else None)
+    check_columns(header.values, header.place)
+    template = TaskTemplate(header.values)
+    template = replace(template, folder=split_folder(template, folder)[1])
+    tasks, size_bytes = list[list[str]](), 0
+    for place, values in chain([first], rows):
+        if problem := row_problem(template, values):
+            raise task_error(place, problem)
+        try:
+            size_bytes += len(msgspec.json.encode(values)) + 1
+        except UnicodeEncodeError as error:
+            raise task_error(place, "a value is not valid Unicode") from error
+        tasks.append(values)
+        if len(tasks) > BATCH_COUNT_MAX or size_bytes > LIST_BYTES_MAX:
+            limits = f"{BATCH_COUNT_MAX:,} tasks and {LIST_BYTES_MAX >> 20} MiB"
+            raise task_error(place, f"a list is limited to {limits}", "split it into batches")
+    return TaskList(header.values, tasks)
+
+
+def _python_rows(items: Iterable[object]) -> Iterator[Row]:
+    if isinstance(items, Mapping):
+        raise task_error("tasks", "expected a path or a list of tasks, found a mapping")
+    numbered = ((f"tasks[{index}]", item) for index, item in enumerate(items))
+    return object_rows((place, _python_values(place, item)) for place, item in numbered)
+
+
+def _python_values(place: str, item: object) -> dict[str, str]:
+    values = {TEXT_COLUMN: item} if isinstance(item, str | os.PathLike) else item
+    if not isinstance(values, Mapping):
+        raise task_error(place, f"expected a string or a dict, found {type(item).__name__}")
+    try:
+        return {str(k): _text(v) for k, v in cast("Mapping[object, object]", values).items()}
+    except (TypeError, ValueError, RecursionError) as error:
+        raise task_error(place, f"a value cannot be written as JSON: {error}") from error
+
+
+def _text(value: object) -> str:
+    if isinstance(value, str | os.PathLike):
+        return str.__str__(os.fspath(cast("str | os.PathLike[str]", value)))
+    import json
+
+    return json.dumps(value, ensure_ascii=False)
+
+
+def _name_warnings(text: str, columns: Sequence[str]) -> Iterator[str]:
+    variables = [*map(variable_name, columns)]
+    used = dict.fromkeys(_VARIABLE.findall(text))
+    has_values = TaskTemplate(list(columns)).is_in(text) or bool(used)
+    for name in dict.fromkeys(_NAME_IN_BRACES.findall(text)):
+        if name not in columns and (not has_values or near_miss(name, columns)):
+            hint = choices_hint(name, columns)
+            yield f"{{{name}}} is not a column of the tasks, and stays as it is; {hint}"
+    for name in used:
+        if name not in variables:
+            yield f"the tasks do not set {name}; {choices_hint(name, variables)}"
+    if numbers := [name for name in columns if name.isdecimal()]:
+        yield f"a column is named {numbers[0]!r}; the first row is a header, and is not run"
+
+
+def _shell_warnings(words: Sequence[str], tasks: TaskList) -> Iterator[str]:
+    match words:
+        case [shell, flags, script, *_] if os.path.basename(shell) in _SHELLS:
+            columns = [name for name in tasks.columns if TaskTemplate([name]).is_in(script)]
+            if columns and re.fullmatch("-[a-z]*c[a-z]*", flags):
+                yield (
+                    f"the shell runs the value of {{{columns[0]}}} as code; write "
+                    f'"${variable_name(columns[0])}" to pass it as text'
+                )
+        case _:
+            pass
