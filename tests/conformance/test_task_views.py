@@ -3,11 +3,15 @@
 import csv
 import io
 import json
+import subprocess
 
 import pytest
 
+from conformance.deployment import spawn
+from daemon.test_batch_tasks import agent, numbers, retry
 from maxwell import connect_sync
 from maxwell.client import requests
+from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList
 
 
@@ -35,3 +39,73 @@ def test_export_has_a_row_of_text_per_task(deployment, tmp_path):
     assert (len(text.splitlines()), "\x1b" in text) == (3, False)
     assert "is not a batch" in home.cli("report", "table-1").err
     assert "does not apply" in home.cli("report", "table", "--since", "7d").err
+
+
+def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_path):
+    home, env = deployment.home, provider.environ("openai")
+    if deployment.worker is not home:
+        home = deployment.worker  # A total pins the batch, and the home node is drained.
+    # The first task fails once, after its calls.
+    command = ["sh", "-c", '"$@" && { [ $MAXWELL_INDEX != 1 ] || ! mkdir once; }', "sh", *agent()]
+    with connect_sync(home.state) as node:
+        terms = {"tasks": numbers(4), "total_spend_max": "0.05USD", "cwd": tmp_path, "env": env}
+        node.submit(command, name="paid", parallel=1, **terms).wait()
+        why = home.request("why", "paid").splitlines()
+        assert {"1 failed: exit code 1", "spent 0.04 USD of 0.05 USD"} <= set(why)
+        assert any(line.startswith("per successful task: 0.04 USD and ") for line in why)
+        assert why[-1].endswith("run `maxwell retry paid --total-spend-max 0.21USD`")
+        assert home.cli("wait", "paid").err.splitlines()[-1] == f"maxwell: {why[-1]}"
+        batch, gaps = retry(node, "paid", env, total_spend_max="0.21USD"), []
+        followed = [call.job for call in batch.calls(follow=True, on_gap=gaps.append)]
+        assert batch.wait().exit_code == 0
+    jobs = [f"paid-{index}" for index in (1, 1, 2, 3, 4) for _ in range(2)]
+    assert (sorted(followed), gaps) == (jobs, [])
+    for daemon in deployment.daemons:
+        listed = daemon.cli("calls", "paid", "--json")
+        calls = [json.loads(line) for line in listed.out.splitlines()]
+        assert ([call["job"] for call in calls], "warning" in listed.err) == (jobs, False)
+        assert sum(call["cost_microusd"] for call in calls) == provider.invoice.total_microusd
+    assert [line.split()[0] for line in home.request("calls", "paid").splitlines()] == [
+        "job",
+        *jobs,
+    ]
+
+
+def test_calls_come_from_the_node_that_ran_each_job(deployment, provider, tmp_path):
+    terms = {"cwd": tmp_path, "env": provider.environ("openai"), "spend_max": "1USD"}
+    with connect_sync(deployment.home.state) as node:
+        batch = node.submit(agent(), name="spread", tasks=numbers(2), carry=True, **terms)
+        assert batch.wait().exit_code == 0
+        calls = batch.calls(on_gap=pytest.fail)
+        assert [call.job for call in calls] == ["spread-1"] * 2 + ["spread-2"] * 2
+
+
+def test_grant_lists_only_its_own_calls(shared_deployment, provider, tmp_path):
+    home = shared_deployment("node").home
+    token = home.request("grant", "new", "1MJ", "--for", "ada").strip()
+    terms = {"cwd": tmp_path, "env": provider.environ("openai"), "spend_max": "1USD"}
+    with connect_sync(home.state) as owner, connect_sync(home.state, grant=token) as holder:
+        private = owner.submit(agent(), name="private", tasks=numbers(1), **terms)
+        private.wait()
+        own = holder.submit(agent(), name="own", tasks=numbers(1), funds="100kJ", **terms)
+        own.wait()
+        assert [call.job for call in own.calls()] == ["own-1"] * 2
+        assert [call.job for call in owner.process("own").calls()] == ["own-1"] * 2
+        with pytest.raises(NodeError):
+            list(holder.process("private").calls())
+        pid = next(private.tasks()).result.pids[0]
+        for name in ("own", "private"):
+            with pytest.raises(NodeError):
+                list(holder.chunks(f"/v1/processes/{name}/logs?stream=calls&task=1&pid={pid}"))
+
+
+def test_wait_reports_progress_without_a_terminal(shared_deployment, tmp_path):
+    home = shared_deployment("node").home
+    with connect_sync(home.state) as node:
+        command = ["sh", "-c", "[ $MAXWELL_INDEX = 1 ] || exec sleep 600"]
+        batch = node.submit(command, name="slow", count=3, parallel=1, cwd=tmp_path)
+        with spawn("wait", "slow", "--node", home.state, stderr=subprocess.PIPE) as waiting:
+            line = waiting.stderr.readline().decode()
+            batch.kill()
+            waiting.communicate()
+    assert line.startswith("maxwell: slow: 1 of 3 done, 1 active, about ")

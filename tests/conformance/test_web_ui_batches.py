@@ -10,6 +10,7 @@ from cluster.nodes import cluster
 from daemon.browser import open_page
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
+from maxwell.records.task_results import TaskList
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")
@@ -127,5 +128,29 @@ def test_lists_say_when_they_are_incomplete(site, tmp_path):
             await page.enter("#filter", "failed-job")
             await page.click("#open")
             await page.await_text("#one-status", "failed (exit 3)")
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("site", ["node"], indirect=True)
+def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
+    submit, url = site
+    tasks = TaskList(["text", "code"], [[MARKUP, "0"], ["=1+1", "3"]])
+    submit(["sh", "-c", "exit $0", "{code}"], "eval", tasks=tasks).wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
+            await page.await_text("#batch-details", "1 failed: exit code 3")
+            await page.await_text("#batch-details", "Per successful task")
+            await page.await_text("#tasks", f"eval-1{MARKUP}0succeeded")
+            await page.screenshot(tmp_path / "tasks.png")
+            await page.run(
+                "URL.createObjectURL = blob => { "
+                "blob.text().then(text => $('tasks-title').append(text)); "
+                "return '#'; }; HTMLAnchorElement.prototype.click = () => {}; 0"
+            )
+            await page.click("#download")
+            await page.await_text("#tasks-title", "2,eval-2,'=1+1,3,failed")
+            assert (await page.run("document.images.length"), page.console_errors) == (0, [])
 
     asyncio.run(check())

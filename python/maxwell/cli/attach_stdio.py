@@ -7,12 +7,13 @@ import signal
 import stat
 import sys
 import threading
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.api.log_files import STDERR, STDOUT
+from maxwell.cli.ui.batch_progress import show_batch_progress
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.pause_notices import warn_while_waiting
 from maxwell.cli.ui.process_notices import announce, print_bill
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
     from types import FrameType
 
-    from maxwell.api.models import Submission
+    from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
 
@@ -86,7 +87,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
     would return for the same target.
     """
     is_fleet = work.fleet is not None
-    is_single = work.process is not None and "count" not in work.process
+    is_batch = work.tasks is not None or work.is_retry or "count" in (work.process or {})
+    is_single = work.process is not None and not is_batch
     forwards_stdin = is_single and "stdin" not in (work.process or {}) and _has_input()
     if forwards_stdin and work.carry:
         # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
@@ -122,7 +124,10 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
             if forwards_stdin:
                 threading.Thread(target=_forward_stdin, args=(processes[0],), daemon=True).start()
             output_delivered = _forward_output(processes[0], all_attempts=retries)
-        results = [process.wait() for process in processes]
+        results: list[Process] = []
+        for process in processes:
+            with nullcontext() if is_single else show_batch_progress(node, process.name, settings):
+                results.append(process.wait())
     for exited in results:
         print_bill(node, exited, settings, announced.get(exited.name, ()))
     if results[0].directory_id:

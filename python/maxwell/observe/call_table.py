@@ -20,7 +20,7 @@ TITLES: Final = (
 )  # fmt: skip
 STREAM_WIDTHS: Final = (14, 17, 12, 7, 6, 11, 6, 8, 10, 0)
 """Initial column widths for calls that are printed as they arrive."""
-_LEFT_JUSTIFIED: Final = frozenset({"time", "model", "tools", "notes"})
+_LEFT_JUSTIFIED: Final = frozenset({"job", "time", "model", "tools", "notes"})
 
 
 def label(text: str) -> str:
@@ -96,8 +96,18 @@ def _escaped(text: str) -> str:
 class CallTable:
     """Aligns rows. A column widens when a cell does not fit, so that rows can be streamed."""
 
-    def __init__(self, widths: Sequence[int] = (0,) * len(TITLES)) -> None:
-        self._widths = list(widths)
+    def __init__(
+        self, widths: Sequence[int] = (0,) * len(TITLES), *, has_jobs: bool = False
+    ) -> None:
+        self._has_jobs = has_jobs
+        self.titles: Final = ("job", *TITLES) if has_jobs else TITLES
+        self._widths = [0, *widths] if has_jobs else list(widths)
+
+    def cells(self, call: ModelCall) -> tuple[str, ...]:
+        """Returns a cell for each of `titles`."""
+        return (
+            (_escaped(call.job or "–"), *call_cells(call)) if self._has_jobs else call_cells(call)
+        )
 
     def fit(self, rows: Iterable[Sequence[str]]) -> None:
         """Widens the columns to hold `rows`."""
@@ -108,5 +118,5 @@ class CallTable:
         self.fit([row])
         return "  ".join(
             cell.ljust(width) if title in _LEFT_JUSTIFIED else cell.rjust(width)
-            for title, cell, width in zip(TITLES, row, self._widths, strict=True)
+            for title, cell, width in zip(self.titles, row, self._widths, strict=True)
         ).rstrip()

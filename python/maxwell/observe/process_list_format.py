@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
+from maxwell.observe.batch_explanation import detail_lines, retry_hint
 from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, price, seconds, share, watts
@@ -128,9 +129,12 @@ def exit_status_text(process: Process) -> str:
 
 
 def explain_batch(batch: Process) -> str:
-    """Describes a batch's progress, its bill and the waits of its model calls."""
+    """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
     bill = "; ".join([bill_text(batch), *delay_parts(total(batch.models))])
-    return "\n".join([exit_status_text(batch), bill, *wait_lines(batch.call_wait), ""])
+    lines = [exit_status_text(batch), bill, *wait_lines(batch.call_wait)]
+    if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
+        lines += [*detail_lines(batch), retry_hint(batch)]
+    return "".join(f"{line}\n" for line in lines if line)
 
 
 def bill_text(process: Process) -> str:

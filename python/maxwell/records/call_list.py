@@ -17,6 +17,8 @@ UNFINISHED_MAX: Final = 4_096
 class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field="kind"):
     """One model API call of a job."""
 
+    job: str | msgspec.UnsetType = msgspec.UNSET
+    """The name of the job; set only in the list of a batch."""
     number: int = 0
     """The call's ID within its attempt; 0 if it was refused before it asked for funds."""
     started_unix_ns: int = 0

@@ -13,7 +13,7 @@ from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import STREAM_WIDTHS, TITLES, CallTable, call_cells
+from maxwell.observe.call_table import STREAM_WIDTHS, CallTable
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 
@@ -46,12 +46,14 @@ def command(
     run: Path | None,
     node: str | None,
 ) -> int:
-    """List the model calls of a process.
+    """List the model calls of a process or a batch.
 
     Shows each call's start time, model, the tools that its response called, its input and output
     tokens, its cost, how long it waited for funds or a rate limit (delay), its duration, and the
     information that its request added to the conversation (novelty). Calls are listed in the order
     in which they ended. Prompts, replies and tool arguments are not stored.
+
+    For a batch, lists the calls of each task in turn, with its job's name, across retries.
 
     A node retains at least the last 8,000 or so calls of each of a job's last 17 attempts.
     """
@@ -63,14 +65,15 @@ def command(
         calls = _saved_calls(process, run, settings)
     if json:
         _print((msgspec.json.encode(call).decode() for call in calls), flush=follow)
-    elif follow:
-        table = CallTable(STREAM_WIDTHS)
-        _print([table.line(TITLES)], flush=True)
-        _print((table.line(call_cells(call)) for call in calls), flush=True)
-    elif rows := [call_cells(call) for call in calls]:
-        table = CallTable()
+        return 0
+    has_jobs = job is not None and bool(job.info().batch)
+    table = CallTable(STREAM_WIDTHS, has_jobs=has_jobs) if follow else CallTable(has_jobs=has_jobs)
+    if follow:
+        _print([table.line(table.titles)], flush=True)
+        _print((table.line(table.cells(call)) for call in calls), flush=True)
+    elif rows := [table.cells(call) for call in calls]:
         table.fit(rows)
-        _print(map(table.line, [TITLES, *rows]), flush=False)
+        _print(map(table.line, [table.titles, *rows]), flush=False)
     elif not settings.quiet:
         print_note(f"no model calls are recorded for {process}")
     return 0

@@ -16,7 +16,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
 )
-from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning, printable
 
 if TYPE_CHECKING:
@@ -34,20 +34,32 @@ if TYPE_CHECKING:
 @json_option
 @node_option
 @common_options
-def command(*, names: tuple[str, ...], download: str | None, json: bool, node: str | None) -> int:
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    names: tuple[str, ...],
+    download: str | None,
+    json: bool,
+    node: str | None,
+) -> int:
     """Wait for processes to exit and print each exit status.
 
     Exits with the code of the last process listed, using the same codes as `maxwell run`. The
     name of a batch waits for all of its jobs, and gives exit code 1 if any of them failed.
+    Meanwhile, it shows their progress, their cost and an estimate of the time left.
     """
+    from maxwell.cli.ui.batch_progress import show_batch_progress
     from maxwell.cli.ui.pause_notices import warn_while_waiting
     from maxwell.client.requests import returncode
+    from maxwell.observe.batch_explanation import retry_hint
     from maxwell.observe.process_list_format import exit_status_text
 
     with connect(node) as client, warn_while_waiting(client, names, {}) as live:
 
         def wait(name: str) -> Process:
-            process = client.process(name).wait()
+            with show_batch_progress(client, name, settings):
+                process = client.process(name).wait()
             if not json:
                 sys.stdout.write(f"{printable(exit_status_text(process))}\n")
                 sys.stdout.flush()
@@ -60,6 +72,8 @@ def command(*, names: tuple[str, ...], download: str | None, json: bool, node: s
             elif process.directory_id and not json:
                 option = f"{shlex.quote(name)} --download DIR"
                 print_note(f"maxwell: to get its files, run `maxwell wait {option}` within a day")
+            if process.batch and not (json or settings.quiet) and (hint := retry_hint(process)):
+                print_note(f"maxwell: {hint}")
             return process
 
         exited, code = for_each(names, wait)

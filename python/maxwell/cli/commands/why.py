@@ -78,6 +78,9 @@ def command(
     Shows the outcome and its cause, the balance over time, a cost breakdown, recent bids and
     prices, and changes that would let the process run longer. For a process that calls models,
     also shows dollars over time, by model and by tool.
+
+    For a batch, shows failures by cause, dollars and joules per successful task, the time lost to
+    each limit, and the command that continues it.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:

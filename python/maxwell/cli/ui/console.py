@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import threading
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, Final, TextIO
 
@@ -13,10 +14,14 @@ if TYPE_CHECKING:
 
     from rich.console import Console, RenderableType
 
+    from maxwell.cli.ui.terminal_redraw import Screen
     from maxwell.errors import MaxwellError
 
 WIDTH_WITHOUT_TERMINAL: Final = 120
 """Output width in columns for files and pipes."""
+LIVE_SCREENS: Final[list[Screen]] = []
+"""The frames that a warning erases before it is printed. They return with their next redraw."""
+SCREEN_LOCK: Final = threading.RLock()
 _WORD: Final = re.compile(r"\s*(?:`[^`]*`|\S)+")
 """Matches a word and leading spaces. Backticked commands stay whole for copying."""
 
@@ -132,7 +137,10 @@ def print_maxwell_error(error: MaxwellError) -> None:
 
 def print_warning(message: str) -> None:
     """Prints `warning: message` to standard error."""
-    _labelled("warning", "bold yellow", message)
+    with SCREEN_LOCK:
+        for screen in LIVE_SCREENS:
+            screen.clear()
+        _labelled("warning", "bold yellow", message)
 
 
 def print_hint(message: str) -> None:

@@ -12,11 +12,14 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from maxwell.api import models as api
+from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.daily_usage import read_daily_usage
+from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.config.batches import member_name
 from maxwell.config.umask import umask_hint
-from maxwell.daemon.http.engine_client import EventQueue
+from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
     REQUEST_GRANT,
     check_submission,
@@ -47,7 +50,7 @@ from maxwell.daemon.http.validation import (
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks, TaskPage
-from maxwell.errors import ConfigError, MaxwellError
+from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
@@ -56,7 +59,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
     from maxwell.records.task_results import Task
@@ -160,7 +163,10 @@ class Handlers:
     async def logs(self, request: Request) -> Response:
         """Streams a process's log."""
         query = LogQuery(request.query_params)
-        source = await self._open_logs(_name(request), query)
+        if query.task:
+            source = await self._open_task_logs(_name(request), query)
+        else:
+            source = await self._open_logs(_name(request), query)
         try:
             chunks = stream_logs(source, query, query.select(_name(request), source))
         except MaxwellError:
@@ -169,7 +175,7 @@ class Handlers:
         return ClosingStreamingResponse(chunks, query.media_type, source.close)
 
     async def calls(self, request: Request) -> Response:
-        return await calls_response(request, self.logs)
+        return await calls_response(request, self)
 
     async def tasks(self, request: Request) -> Response:
         """Streams a batch's table."""
@@ -198,6 +204,24 @@ class Handlers:
         submission = msgspec.json.decode(kept.text, type=api.Submission)
         submission.process = (submission.process or {}) | {"name": unqualified_name(_name(request))}
         return json_response(submission)
+
+    async def _open_task_logs(self, batch: str, query: LogQuery) -> LocalLogs:
+        """Opens an exited attempt of a batch's task, whose name may now be that of a retry."""
+        listing = await self._engine.request(messages.GetProcess(batch), messages.ProcessList)
+        status = self._for_client(listing.processes[0])
+        name, found = member_name(status.name, query.task), None
+        if not status.node and log_path(self._logs / CALLS_STREAM, query.pid).exists():
+            page = await self._engine.request(GetTasks(batch, query.task - 1), TaskPage)
+            if page.tasks and query.pid in page.tasks[0].result.pids:
+                found = replace(status, pid=query.pid)
+        if found is None:  # In a cluster, a task's pid may be that of another node.
+            wanted = messages.ListProcesses(all=True, prefix=name, batches=False)
+            jobs = (await self._engine.request(wanted, messages.ProcessList)).processes
+            found = next((job for job in jobs if (job.name, job.pid) == (name, query.pid)), None)
+        if found is None:
+            raise NodeError(f"the attempt with pid {query.pid} is not available", code="MX2002")
+        query.follow = False
+        return LocalLogs(self._engine, ProcessWatch(found), self._logs, query, self._throttle)
 
     async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
         watch = await self._engine.watch(name)

@@ -63,7 +63,9 @@ class LogQuery:
         self.media_type = TEXT_TYPE if self.format.as_text else LOGS_TYPE
         self.start, self.follow = query.number("from"), query.flag("follow")
         self.previous, self.all = query.flag("previous"), query.flag("all")
-        self.pid = query.number("pid")
+        self.pid, self.task = query.number("pid"), query.number("task")
+        if self.task and not (self.pid and self.is_calls):
+            raise ConfigError("task requires pid and stream=calls", code="MX1009")
         if self.previous + self.all + bool(self.pid) > 1:
             raise ConfigError("previous, all and pid are mutually exclusive", code="MX1009")
 

@@ -36,6 +36,7 @@ class BatchView {
   // The responses for the visible jobs that are not in the process list, by job name.
   lookups = new Map();
   isLoading = false;
+  tasks = new TaskView();
 
   paint(batch) {
     const progress = batch.batch, status = $("jobs-status").value, listed = new Map();
@@ -49,6 +50,10 @@ class BatchView {
     $("progress").ariaValueNow = parseInt(percentDone(progress));
     const counts = BATCH_STATES.filter(state => progress[state]).map(state => `${integer(progress[state])} ${state}`);
     setText($("progress-text"), `${percentDone(progress)} of ${integer(progress.count)} jobs done: ${counts.join(", ")}`);
+    this.tasks.paint(batch);
+    // After a retry, the counters do not say which of the tasks have yet to start.
+    $("job-list").hidden = progress.earlier_successes > 0 && startedCount(progress) < progress.count;
+    if ($("job-list").hidden) return;
 
     const indexes = this.select(progress, status, listed), total = progress[status || "count"];
     const jobs = this.pager.slice(indexes).map(index => this.describe(batch, index, listed.get(index)));

@@ -190,6 +190,7 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter("previous", "Return only the attempt before the latest restart"),
             Parameter("all", "Start with the earlier attempts, at most 16"),
             Parameter("pid", "Return only the attempt with this process ID", "integer"),
+            Parameter("task", "With `pid`, read the calls of this task of a batch", "integer"),
             Parameter("from", "Offset in the first attempt's output, in bytes", "integer"),
             Parameter("text", "Return plain text instead of frames"),
             Parameter(

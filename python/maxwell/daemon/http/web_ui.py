@@ -13,6 +13,7 @@ from typing import Final
 from starlette.responses import Response
 
 from maxwell.daemon.http.routes import HTML_TYPE
+from maxwell.observe.batch_explanation import CAUSE_WORDS
 from maxwell.observe.status_text import LABELS
 
 _SCRIPT: Final = re.compile(r'<script src="([\w.]+)"></script>')
@@ -32,6 +33,7 @@ def page_response() -> Response:
     """Returns the web UI. It must contain no data, because browsers get it without a login."""
     text = _SCRIPT.sub(lambda match: f"<script>\n{_read(match[1])}</script>", _read("page.html"))
     # Insert the labels before hashing the script. Escaping `<` keeps them from closing the element.
+    text = text.replace("__CAUSE_WORDS__", json.dumps(CAUSE_WORDS))
     text = text.replace("__LABELS__", json.dumps(LABELS).replace("<", r"\u003c"))
     return _html_response(text, "no-cache")
 

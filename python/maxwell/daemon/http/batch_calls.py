@@ -1,0 +1,168 @@
+"""Lists the model calls of all tasks of a batch.
+
+Every read goes through the handler that a client's own request would reach, so that grants and the
+routing in a cluster apply to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+from starlette.requests import Request
+from starlette.responses import StreamingResponse
+
+from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
+from maxwell.api.models import API, Process
+from maxwell.client.task_decoder import TaskDecoder
+from maxwell.config.batches import member_name
+from maxwell.daemon.http.responses import ClosingStreamingResponse
+from maxwell.errors import MaxwellError
+from maxwell.grants.job_names import unqualified_name
+from maxwell.records.call_list import CallGap, ModelCall
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable
+
+    from starlette.responses import Response
+
+    from maxwell.records.task_results import Task
+
+FOLLOW_INTERVAL_S: Final = 1.0
+FOLLOW_TASKS_PER_S: Final = 5_000
+_encoder: Final = msgspec.json.Encoder()
+
+
+class JobReads(Protocol):
+    """The handlers from which a list of calls is built."""
+
+    async def process(self, request: Request) -> Response: ...
+    async def tasks(self, request: Request) -> Response: ...
+    async def logs(self, request: Request) -> Response: ...
+
+
+class BatchCalls:
+    """Reads the calls of the batch that a request names."""
+
+    def __init__(self, request: Request, handlers: JobReads) -> None:
+        self._request, self._handlers = request, handlers
+        self._name: str = request.path_params["name"]
+
+    async def status(self, name: str) -> Process | None:
+        """Returns the status of a job or batch, or None if it is unavailable."""
+        try:
+            body = b"".join([part async for part in self._get(self._handlers.process, name)])
+            return msgspec.json.decode(body, type=Process)
+        except (MaxwellError, msgspec.DecodeError):
+            return None
+
+    async def lines(self, count: int, *, follow: bool) -> AsyncGenerator[bytes]:
+        """Yields JSON lines, task by task. With `follow`, repeats until all tasks have ended."""
+        listed: set[int] = set()
+        sent: dict[int, set[int]] = {}
+        while True:
+            received, is_running = 0, False
+            async for task in self._tasks():
+                received += 1
+                is_open = follow and task.result.outcome in {"queued", "active"}
+                is_running |= is_open
+                if task.index in listed or (is_open and task.result.outcome == "queued"):
+                    continue
+                items = [item async for item in self._calls(task)]
+                if follow:
+                    items = _unsent(items, sent.setdefault(task.index, set()), is_open=is_open)
+                if follow and not is_open:
+                    listed.add(task.index)
+                    del sent[task.index]
+                if items:
+                    yield _encoder.encode_lines(items)
+            if received < count:
+                gap = CallGap(f"only {received:,} of the batch's {count:,} tasks could be read")
+                yield _encoder.encode_lines([gap])
+            if received < count or not is_running:
+                return
+            # A large batch is read less often, so that a follower cannot keep the node busy.
+            await asyncio.sleep(max(FOLLOW_INTERVAL_S, count / FOLLOW_TASKS_PER_S))
+
+    async def _tasks(self) -> AsyncGenerator[Task]:
+        """Yields the tasks that can be read; the caller counts them."""
+        decoder = TaskDecoder()
+        try:
+            async for part in self._get(self._handlers.tasks, self._name, "/tasks"):
+                for task in decoder.feed(part):
+                    yield task
+        except MaxwellError:
+            return
+
+    async def _calls(self, task: Task) -> AsyncGenerator[ModelCall | CallGap]:
+        """Yields a task's calls from before the latest retry, then those of its latest job."""
+        result, name = task.result, member_name(self._name, task.index)
+        job, is_active = unqualified_name(name), result.outcome == "active"
+        if not (result.attempts or is_active):
+            return
+        earlier, status = result.pids, await self.status(name)
+        if status is not None and earlier[-1:] == (status.pid,):
+            earlier = earlier[: -len(status.attempts.pids) - 1]
+        elif not is_active:
+            status = None  # Another job may have taken the name.
+        if len(result.pids) < result.attempts:
+            yield CallGap(f"{job}: its oldest attempts are not retained")
+        logs = [(self._name, f"task={task.index}&pid={pid}") for pid in earlier]
+        for owner, query in logs + ([] if status is None else [(name, "all=1")]):
+            async for item in self._decode(owner, f"stream={CALLS_STREAM}&{query}"):
+                is_gap = isinstance(item, CallGap)
+                yield CallGap(f"{job}: {item.reason}") if is_gap else replace(item, job=job)
+
+    async def _decode(self, name: str, query: str) -> AsyncGenerator[ModelCall | CallGap]:
+        decoder = CallLogDecoder()
+        try:
+            async for part in self._get(self._handlers.logs, name, "/logs", query):
+                for item in decoder.feed(part):
+                    yield item
+        except MaxwellError as error:
+            yield CallGap(error.message)
+        for call in decoder.finish():
+            yield call
+
+    async def _get(
+        self,
+        handler: Callable[[Request], Awaitable[Response]],
+        name: str,
+        resource: str = "",
+        query: str = "",
+    ) -> AsyncGenerator[bytes]:
+        scope = {
+            **self._request.scope,
+            "path": f"{API}/processes/{name}{resource}",
+            "path_params": {"name": name},
+            "query_string": query.encode(),
+        }
+        response = await handler(Request(scope, _empty_body))
+        if not isinstance(response, StreamingResponse):
+            yield bytes(response.body)
+            return
+        assert isinstance(response, ClosingStreamingResponse), "BUG: a stream cannot be released"
+        async with aclosing(response.chunks()) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+
+async def _empty_body() -> dict[str, object]:
+    return {"type": "http.request"}
+
+
+def _unsent(
+    items: list[ModelCall | CallGap], sent: set[int], *, is_open: bool
+) -> list[ModelCall | CallGap]:
+    """Returns the items whose hashes are not in `sent`, and adds them. Calls in flight wait."""
+    fresh = [
+        item
+        for item in items
+        if hash(item) not in sent
+        and not (is_open and isinstance(item, ModelCall) and item.unfinished)
+    ]
+    sent.update(map(hash, fresh))
+    return fresh

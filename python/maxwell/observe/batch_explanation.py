@@ -1,0 +1,135 @@
+"""Explains a whole batch: its failures, its costs, its time left, and how to continue it."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+from maxwell.observe.number_format import bits, joules, seconds, significant
+from maxwell.observe.rate_limit_format import delay_cause
+from maxwell.records.model_bill import total
+from maxwell.units import NS_PER_S, format_cost, format_count
+
+if TYPE_CHECKING:
+    from maxwell.api.models import BatchProgress, Process
+
+CAUSE_WORDS: Final = {
+    "signal": "ended by a signal",
+    "trap": "trapped",
+    "start_failed": "could not be started",
+    "budget_exhausted": "ran out of credits",
+    "energy_max": "reached --energy-max",
+    "spend_max": "reached --spend-max",
+    "loop": "stuck in a loop",
+    "memory_max": "reached the memory limit",
+    "processes_max": "reached the limit on processes",
+    "timeout": "timed out",
+    "kill_requested": "killed on request",
+    "grant_ended": "the grant ended",
+    "node_shutdown": "the node shut down",
+    "node_lost": "the node was lost",
+    "supervisor_lost": "the supervisor was lost",
+    "vm_failed": "the VM failed",
+    "restore_failed": "could not be restored",
+    "results_missing": "the results are missing",
+}
+"""The keys of `BatchProgress.failures` that are not already in words."""
+_TOTAL_OPTION: Final = "--total-spend-max"
+_CENT_MICROUSD: Final = 10_000
+
+
+def detail_lines(batch: Process) -> list[str]:
+    """Describes failures by cause, spending, the cost of a success, and the time lost to limits."""
+    progress = _progress(batch)
+    lines = [f"{count:,} failed: {words}" for words, count in _failures(progress)]
+    if progress.cancelled:
+        lines.append(f"{progress.cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")
+    if progress.total_spend_max_microusd is not None:
+        lines.append(f"spent {_spending(batch)}")
+    if progress.succeeded:
+        parts = [format_cost(_spent_microusd(batch) // progress.succeeded)] if batch.models else []
+        parts.append(joules(_energy_uj(batch) // progress.succeeded))
+        lines.append(f"per successful task: {' and '.join(parts)}")
+    if batch.bits_q32 and (energy_uj := _energy_uj(batch)):
+        rate = significant(batch.bits_q32 / 2**32 / (energy_uj / 1e6))
+        lines.append(f"verified {bits(batch.bits_q32)}, or {rate} bits per joule")
+    for kind, delay_ns in sorted(progress.delays_ns.items(), key=lambda item: -item[1]):
+        cause = delay_cause("" if kind == "funds" else kind)
+        lines.append(f"time lost to {cause}: {seconds(delay_ns / NS_PER_S)}, summed over calls")
+    return lines
+
+
+def retry_hint(batch: Process) -> str:
+    """Says why a finished batch has tasks left, and which command runs them; otherwise empty."""
+    progress = _progress(batch)
+    if batch.outcome is None or not (left := progress.failed + progress.cancelled):
+        return ""
+    failures = [words for words, _ in _failures(progress)]
+    cause = batch.reason or "; ".join(failures[:3]) + ("; …" if failures[3:] else "")
+    command = f"maxwell retry {shlex.quote(batch.name)}"
+    if any(_TOTAL_OPTION in text for text in (cause, *failures)):
+        command += f" {_TOTAL_OPTION} {format_cost(_next_total_microusd(batch)).replace(' ', '')}"
+    elif "spend_max" in progress.failures:
+        command += " --spend-max COST"
+    because = f" ({cause})" if cause else ""
+    return f"{format_count(left, 'task')} did not succeed{because}; to continue, run `{command}`"
+
+
+def progress_line(batch: Process) -> str:
+    """Describes a running batch's progress, its spending and the time left."""
+    progress = _progress(batch)
+    ended = progress.succeeded + progress.failed
+    parts = [f"{batch.name}: {ended:,} of {progress.count:,} done"]
+    parts += [f"{progress.failed:,} failed"] if progress.failed else []
+    parts.append(f"{progress.active:,} active")
+    if batch.models or progress.total_spend_max_microusd is not None:
+        parts.append(_spending(batch))
+    if (ended_now := ended - progress.earlier_successes) > 0:
+        left = progress.queued + progress.active
+        payable = min(left, _payable_tasks(batch, ended))
+        parts.append(f"about {seconds(batch.age_ms / 1_000 * payable / ended_now)} left")
+        parts += [f"the total covers about {payable:,} more"] if payable < left else []
+    return ", ".join(parts)
+
+
+def _payable_tasks(batch: Process, ended: int) -> int:
+    """Estimates how many more tasks, including the active ones, can end within the total."""
+    progress, spent = _progress(batch), _spent_microusd(batch)
+    if progress.total_spend_max_microusd is None or not spent:
+        return progress.count
+    return max(progress.active, (progress.total_spend_max_microusd - spent) * ended // spent)
+
+
+def _next_total_microusd(batch: Process) -> int:
+    """Returns a total, in whole cents, that covers the other tasks with a quarter to spare."""
+    progress, spent = _progress(batch), _spent_microusd(batch)
+    limit = progress.total_spend_max_microusd or 0
+    wanted = 2 * max(limit, spent)
+    if progress.succeeded:
+        left = progress.count - progress.succeeded
+        wanted = max(limit, spent) + spent * left * 5 // (4 * progress.succeeded)
+    return (wanted // _CENT_MICROUSD + 1) * _CENT_MICROUSD
+
+
+def _failures(progress: BatchProgress) -> list[tuple[str, int]]:
+    groups = sorted(progress.failures.items(), key=lambda item: -item[1])
+    return [(CAUSE_WORDS.get(cause, cause), count) for cause, count in groups]
+
+
+def _spending(batch: Process) -> str:
+    spent, limit = format_cost(_spent_microusd(batch)), _progress(batch).total_spend_max_microusd
+    return spent if limit is None else f"{spent} of {format_cost(limit)}"
+
+
+def _spent_microusd(batch: Process) -> int:
+    return total(batch.models).cost_microusd
+
+
+def _energy_uj(batch: Process) -> int:
+    """Includes the estimate for model calls, as the energy of a task does."""
+    return batch.used_uj or batch.energy_uj
+
+
+def _progress(batch: Process) -> BatchProgress:
+    assert batch.batch, "BUG: not a batch"
+    return batch.batch

@@ -1,0 +1,86 @@
+"""Explains batches, estimates their time left, and exports their tasks."""
+
+import pytest
+from msgspec.structs import replace
+
+from maxwell.api.models import BatchProgress
+from maxwell.cli.commands.usage_report import _all_tasks
+from maxwell.errors import NodeError
+from maxwell.observe.batch_explanation import detail_lines, progress_line, retry_hint
+from maxwell.observe.process_list_format import explain_batch
+from maxwell.observe.task_table import TaskTable
+from maxwell.records.model_bill import ModelBill
+from maxwell.records.task_results import Task, TaskResult
+from observe.test_rate_limit_views import JOB
+
+TASK = Task(index=1, name="eval-1", result=TaskResult(outcome="queued"))
+
+
+def batch(spent_microusd=0, **progress):
+    counts = dict.fromkeys(("queued", "active", "succeeded", "failed", "cancelled"), 0)
+    models = (ModelBill(provider="openai", model="m", cost_microusd=spent_microusd),)
+    progress = BatchProgress(count=100, parallel=2, **counts | progress)
+    return replace(JOB, name="eval", age_ms=10_000, models=models, batch=progress)
+
+
+def test_estimate_ignores_successes_before_a_retry():
+    status = batch(succeeded=80, earlier_successes=70, queued=18, active=2)
+    assert "about 20" in progress_line(status)
+    assert "left" not in progress_line(batch(succeeded=70, earlier_successes=70, queued=30))
+
+
+def test_estimate_stops_at_the_total():
+    status = batch(10**6, succeeded=10, queued=88, active=2, total_spend_max_microusd=3 * 10**6)
+    line = progress_line(status)
+    assert "1.00 USD of 3.00 USD, about 20" in line
+    assert line.endswith("the total covers about 20 more")
+
+
+def test_hint_names_the_total_when_nothing_was_cancelled():
+    failures = {"the batch's --total-spend-max is spent": 1}
+    status = batch(
+        990_000, succeeded=99, failed=1, failures=failures, total_spend_max_microusd=10**6
+    )
+    assert not retry_hint(status)
+    assert retry_hint(replace(status, outcome="finished")) == (
+        "1 task did not succeed (the batch's --total-spend-max is spent); "
+        "to continue, run `maxwell retry eval --total-spend-max 1.02USD`"
+    )
+
+
+def test_details_rank_failures_and_give_bits_per_joule():
+    failures, delays_ns = {"exit code 2": 1, "timeout": 5}, {"tokens": 10**9}
+    status = batch(10**6, succeeded=4, failed=6, failures=failures, delays_ns=delays_ns)
+    lines = detail_lines(replace(status, used_uj=8 * 10**6, bits_q32=16 << 32))
+    assert lines[:2] == ["5 failed: timed out", "1 failed: exit code 2"]
+    assert lines[2].startswith("per successful task: 0.25 USD and 2")
+    assert lines[3].endswith("or 2.00 bits per joule")
+    assert lines[4].startswith("time lost to the limit on tokens: 1")
+
+
+def test_adopted_result_of_a_single_job_is_explained():
+    assert explain_batch(replace(JOB, outcome="finished", exit_code=0)).startswith(
+        "eval-1 finished"
+    )
+
+
+def test_input_columns_keep_their_values_and_stay_text():
+    table = TaskTable(["name", "task_name", "=x"])
+    assert (
+        table.csv_header()
+        .decode("utf-8-sig")
+        .startswith("index,name,task_task_name,task_name,'=x,")
+    )
+    task = replace(TASK, values={"name": "a", "task_name": "b", "=x": "@c"})
+    assert table.csv_rows([task]).startswith(b"1,eval-1,a,b,'@c,queued,")
+
+
+def test_table_that_breaks_off_is_an_error():
+    class Truncated:
+        name = "eval"
+
+        def tasks(self):
+            yield TASK
+
+    with pytest.raises(NodeError, match="after 1 of 2 tasks"):
+        list(_all_tasks(Truncated(), 2))
