@@ -118,10 +118,10 @@ def test_standard_input_is_the_list_and_only_assignments_have_placeholders(daemo
 
 def test_tenant_retries_a_module_that_it_has_fixed(daemon, work):
     tenant, stranger = Tenant.issue(daemon), Tenant.issue(daemon)
-    module = guests.write(work, "probe", guests.wasm(TRAP_MODULE))
+    guests.write(work, "probe", guests.wasm(TRAP_MODULE))
     flags = ("--wait", "--name=probes", "--tasks=tasks.csv", "--parallel=1", "--failures-max=1")
     flags += ("--env=API_TOKEN=first", "--env=MY_KEY={id}", "--memory-max=256MiB", "--funds=100J")
-    assert tenant.cli("submit", *flags, module.name, cwd=work).code != 0
+    assert tenant.cli("submit", *flags, "probe.wasm", cwd=work).code != 0
     assert "MX2002" in stranger.cli("retry", "probes", cwd=work).err
     with stranger.connect() as node, pytest.raises(MaxwellError, match="probes"):
         node.ask(requests.retry_submission("probes"))

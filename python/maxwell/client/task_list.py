@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Mapping
@@ -69,7 +70,7 @@ def read_task_list(
     if isinstance(source, TaskList):
         tasks = source
     elif isinstance(source, str | os.PathLike):
-        path = os.fspath(cast("str | os.PathLike[str]", source))
+        path = os.fspath(source)
         tasks = _collect(read_rows(path, is_used, on_warning), file_name(path), folder)
     else:
         tasks = _collect(_python_rows(source), "tasks", folder)
@@ -121,11 +122,12 @@ def _python_rows(items: Iterable[object]) -> Iterator[Row]:
 
 
 def _python_values(place: str, item: object) -> dict[str, str]:
-    values = {TEXT_COLUMN: item} if isinstance(item, str | os.PathLike) else item
-    if not isinstance(values, Mapping):
+    if isinstance(item, str | os.PathLike):
+        return {TEXT_COLUMN: _text(cast("object", item))}
+    if not isinstance(item, Mapping):
         raise task_error(place, f"expected a string or a dict, found {type(item).__name__}")
     try:
-        return {str(k): _text(v) for k, v in cast("Mapping[object, object]", values).items()}
+        return {str(k): _text(v) for k, v in cast("Mapping[object, object]", item).items()}
     except (TypeError, ValueError, RecursionError) as error:
         raise task_error(place, f"a value cannot be written as JSON: {error}") from error
 
@@ -133,8 +135,6 @@ def _python_values(place: str, item: object) -> dict[str, str]:
 def _text(value: object) -> str:
     if isinstance(value, str | os.PathLike):
         return str.__str__(os.fspath(cast("str | os.PathLike[str]", value)))
-    import json
-
     return json.dumps(value, ensure_ascii=False)
 
 
