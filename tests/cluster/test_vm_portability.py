@@ -196,8 +196,8 @@ def test_ignore_file_is_forwarded_as_an_option_that_an_older_home_rejects(job):
     (job.home / ".maxwellignore").write_text("data")
     sent, router = {}, Router(job)
     proxy = SimpleNamespace(to=lambda _node, **request: sent.update(request))
-    handlers = SimpleNamespace(router=router)
-    forwarder = HomeForwarder(router._member, handlers, None, proxy, job.uploads)
+    handlers = SimpleNamespace(router=router, tasks=None, retry_submission=None)
+    forwarder = HomeForwarder(router._member, handlers, None, proxy, job.uploads, locator=None)
     work = submission(["true"], {"cwd": job.home, "carry": True})
     asyncio.run(forwarder._forward(work, "lab", "b"))
     assert json.loads(sent["body"])["submission"]["process"]["exclude"] == ["data"]

@@ -9,6 +9,7 @@ from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.cluster import node_api_models
 from maxwell.errors import MaxwellError
+from maxwell.records.task_results import Task
 
 TIMEOUT_S = 90
 
@@ -64,6 +65,14 @@ class Client:
         if isinstance(error := task.exception(), MaxwellError):
             raise NoReplyError(f"the response was cut short: {error}")
         return task.result()
+
+    async def tasks(self, batch, *, grant=""):
+        """Returns the table of a batch."""
+        request = requests.ApiRequest("GET", requests.tasks_path(batch), Task)
+        reply = await self._exchange(request, grant, TIMEOUT_S)
+        if reply.status >= requests.ERROR_STATUS_MIN:
+            raise requests.decode_error(Address(host=self._node.name), reply)
+        return requests.decoder_of(Task).decode_lines(reply.content)
 
     async def accounts(self):
         return {account.name: account for account in await self.ask(requests.accounts())}

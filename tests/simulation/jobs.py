@@ -24,6 +24,7 @@ class Job:
         stored_result: the node and pid of the attempt whose exit ended its row in NATS.
         is_killed: whether a request to kill it has been sent.
         is_kill_confirmed: whether such a request has succeeded.
+        scripts: replaces `script` for some jobs of a batch, by index.
         members: the jobs of a batch that have started, by index.
     """
 
@@ -32,7 +33,7 @@ class Job:
         self.options, self.grant, self.batch = options, grant, batch
         self.account = grant.account if grant else options.get("account", "default")
         self.restart = options.get("restart", "never")
-        self.attempts, self.members = [], {}
+        self.attempts, self.members, self.scripts = [], {}, {}
         self.answer = self.result = self.stored_result = None
         self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
         self.has_stored_success, self.stored_fence = False, 0
@@ -60,7 +61,13 @@ class Job:
     def member(self, index):
         if index not in self.members:
             name = member_name(self.name, index)
-            settings = self.script, self.home, self.kind, self.options, self.grant
+            settings = (
+                self.scripts.get(index, self.script),
+                self.home,
+                self.kind,
+                self.options,
+                self.grant,
+            )
             self.members[index] = Job(name, *settings, batch=self)
         return self.members[index]
 
@@ -73,6 +80,7 @@ class Job:
         return Submission(
             id=f"submission-of-{self.name}",
             has_default_parallel=options.pop("has_default_parallel", False),
+            tasks=options.pop("tasks", None),
             process={"name": self.name, **program, **options},
             folder=str(folder),
             carry=self.kind == "carried",

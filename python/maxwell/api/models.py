@@ -73,6 +73,8 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Whether to run the unsuccessful tasks of the finished batch that `process` names."""
     withheld_env: list[str] = []
     """The variables that the node did not keep for a retry, and will not keep this time."""
+    carry_node: str = ""
+    """For a retry, the cluster node that has the `carry` directory, if it forwarded the batch."""
 
     def __post_init__(self) -> None:
         # Authorization and placement recognize a command by its key, also for an entry point.

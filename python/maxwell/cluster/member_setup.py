@@ -59,9 +59,10 @@ def join(
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
     nodes = NodeHandlers(member)
     homes, proxy = HomeNodes(member, engine), ProxyClient(member)
-    forwarder = HomeForwarder(member, handlers, homes, proxy, uploads)
+    locator = JobLocator(member, engine)
+    forwarder = HomeForwarder(member, handlers, homes, proxy, uploads, locator=locator)
     accounts = AccountHandlers(member, engine, homes)
-    jobs = RunningJobRouter(member, handlers, JobLocator(member, engine), proxy)
+    jobs = RunningJobRouter(member, handlers, locator, proxy)
     operator_app = App(handlers, [*nodes.routes, *forwarder.routes, *accounts.routes, *jobs.routes])
     holder_app = App(HolderHandlers(engine, history, logs, uploads, member))
     proxied = ProxyServer(

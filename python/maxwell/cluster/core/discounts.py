@@ -30,9 +30,8 @@ def discount_credits(energy_uj: int, paid_credits: int, discount_ppm: int) -> in
 def net_cost(process: Process, discount_ppm: int) -> AttemptCost:
     """Returns the cost of an attempt to the paying account."""
     discount = discount_credits(process.energy_uj, process.paid_credits, discount_ppm)
-    return AttemptCost(
-        process.energy_uj, process.paid_credits - discount, process.earned_credits, discount
-    )
+    paid = process.paid_credits - discount
+    return AttemptCost(process.energy_uj, paid, process.earned_credits, discount, process.bits_q32)
 
 
 def evacuation_price_ppm(node: NodeRow, cluster: Reconciler) -> int | None:

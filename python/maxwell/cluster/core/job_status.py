@@ -262,10 +262,11 @@ def with_job_cost(process: api.Process, row: JobRow) -> api.Process:
 
 
 def with_cost(process: api.Process, cost: AttemptCost) -> api.Process:
-    """Adds energy and credits to a process status."""
+    """Adds energy, credits and bits to a process status."""
     return replace(
         process,
         energy_uj=process.energy_uj + cost.energy_uj,
         paid_credits=process.paid_credits + cost.paid_credits,
         earned_credits=process.earned_credits + cost.earned_credits,
+        bits_q32=process.bits_q32 + cost.bits_q32,
     )

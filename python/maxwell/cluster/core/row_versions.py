@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import (
+    BLOCKER_SCHEMA,
     QUEUE_SCHEMA,
     ROW_BYTES_MAX,
     SCHEMA_VERSION,
@@ -29,7 +30,7 @@ _OVERHEAD_BYTES: Final = 1_024
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason", "batch", "memory_bytes", "is_urgent", "is_paced",
+    "reason", "batch", "memory_bytes", "is_urgent", "is_paced", "awaits_home",
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
@@ -58,6 +59,7 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
+    versions += [BLOCKER_SCHEMA] if row.awaits_home and "command" in process else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

@@ -14,7 +14,9 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 
 QUEUE_SCHEMA: Final = 5
 """The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
-SCHEMA_VERSION: Final = max(QUEUE_SCHEMA, *(option.schema for option in JOB_OPTIONS))
+BLOCKER_SCHEMA: Final = 6
+"""The first schema whose nodes report the `Blocker` of a command's model calls."""
+SCHEMA_VERSION: Final = max(BLOCKER_SCHEMA, *(option.schema for option in JOB_OPTIONS))
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -132,6 +134,8 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     earned_credits: int = 0
     discount_credits: int = 0
     """The evacuation discount, which `paid_credits` excludes."""
+    bits_q32: int = 0
+    """The verified bits. An older node may drop it."""
 
     def __add__(self, other: AttemptCost) -> AttemptCost:
         return AttemptCost(
@@ -139,6 +143,7 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             self.paid_credits + other.paid_credits,
             self.earned_credits + other.earned_credits,
             self.discount_credits + other.discount_credits,
+            self.bits_q32 + other.bits_q32,
         )
 
 
@@ -288,6 +293,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
+    awaits_home: bool = False
+    """Whether only `home` can count the job for its batch, so that an adopter keeps the row."""
 
     @property
     def is_placeholder(self) -> bool:

@@ -11,14 +11,19 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.cluster.core.job_status import funding_wait
+from maxwell.cluster.jobs.spec import SPEC_BYTES_MAX
 from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.jobs.env_encryption import EnvEncryption
+    from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
     from maxwell.util.clock import Clock
 
-_BATCH_KEYS: Final = ("count", "parallel", "start_after")
+_BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max")
 """Settings that apply to a whole batch instead of each job."""
 
 
@@ -28,6 +33,7 @@ class Batch:
 
     state: ClusterBatch
     template: JobRow
+    tasks: TaskTemplate | None = None
     jobs: dict[int, BatchJob] = field(default_factory=dict[int, "BatchJob"])
     """The jobs that have left the queue and have not been counted, by index."""
     waiting: set[int] = field(default_factory=set[int])
@@ -36,12 +42,46 @@ class Batch:
     """Makes the jobs get their funds in order."""
     is_underfunded: bool = False
     """Whether a job waits for the account to reserve its funds."""
+    stranded: dict[int, JobRow] = field(default_factory=dict[int, "JobRow"])
+    """The jobs that will not restart and whose node is down, by index."""
+
+    @property
+    def wait_reason(self) -> str:
+        """Describes what the batch waits for, if that is a node or funds."""
+        if row := next(iter(self.stranded.values()), None):
+            return (
+                f"waiting for node {row.node}, which is down and has job {row.name}; start that "
+                f"node, or run `maxwell node rm {row.node}`"
+            )
+        return funding_wait(self.template) if self.is_underfunded else ""
 
     @property
     def kill_reason(self) -> str | None:
         """Why the batch was killed, if it was."""
         cancellation = self.state.cancellation
         return cancellation.reason if cancellation and cancellation.outcome == "killed" else None
+
+    def filled(self, values: list[str], encryption: EnvEncryption) -> JobRow:
+        """Returns the template with the values of one task.
+
+        Raises:
+            ConfigError: MX1006 if they make the job too large for a row.
+        """
+        assert self.tasks is not None
+        spec = encryption.submission_of(self.template)
+        process = dict(spec.process or {})
+        for key in process.keys() & {"command", "args"}:
+            process[key] = self.tasks.fill(cast("list[str]", process[key]), values)
+        env = cast("dict[str, str]", process.get("env", {}))
+        process["env"] = self.tasks.environment(env, values)
+        work = msgspec.json.encode(replace(spec, process=process)).decode()
+        if len(msgspec.json.encode(work)) > SPEC_BYTES_MAX:
+            raise ConfigError(
+                f"its arguments and environment exceed a cluster job's {SPEC_BYTES_MAX >> 10} KiB",
+                code="MX1006",
+            )
+        row = encryption.encrypt_row(replace(self.template, work=work, encrypted_env=""))
+        return replace(row, warnings=tuple(dict.fromkeys(row.warnings)))
 
 
 class BatchJob:
@@ -64,14 +104,14 @@ class BatchJob:
         self.task: asyncio.Task[None] | None = None
         self.kill_at_ms = 0
 
-    def row(self, share: str, clock: Clock) -> JobRow:
+    def row(self, template: JobRow, share: str, clock: Clock) -> JobRow:
         """Returns the job's first row, as a plain job that older nodes can run."""
-        spec = msgspec.json.decode(self.batch.template.work, type=api.Submission)
+        spec = msgspec.json.decode(template.work, type=api.Submission)
         process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
         env = cast("dict[str, object]", process.get("env", {}))
         process["env"] = env | {INDEX_VARIABLE: str(self.index)}
         return replace(
-            self.batch.template,
+            template,
             name=self.name,
             id=self.id,
             batch=self.batch.state.name,

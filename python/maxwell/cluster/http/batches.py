@@ -4,6 +4,9 @@ The engine stores each batch as a template and a cursor. An index gets a row onl
 batch's rows are waiting, so a queued job costs nothing. The index is committed before its row is
 created, and the row is kept until its exit is committed. After a restart or takeover, the submitter
 therefore finds the existing row, and neither runs nor counts the job twice.
+
+A task list and its results are not replicated. If its home goes down, such a batch therefore gets
+no further rows, and the home counts the existing ones when it returns.
 """
 
 from __future__ import annotations
@@ -16,7 +19,6 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import (
-    funding_wait,
     is_delivering,
     process_of,
     with_cost,
@@ -25,11 +27,18 @@ from maxwell.cluster.core.job_status import (
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.http.batch_window import BatchWindow
+from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatches, SyncBatches
-from maxwell.errors import MaxwellError
+from maxwell.daemon.rpc.batch_messages import (
+    BatchJobExit,
+    ClusterBatches,
+    GetTasks,
+    SyncBatches,
+    TaskPage,
+)
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -136,7 +145,7 @@ class BatchSubmitter:
             return
         self._needs_sync = False
         await self._refund(list(exits))
-        waits = {n: funding_wait(b.template) for n, b in self._batches.items() if b.is_underfunded}
+        waits = {n: text for n, b in self._batches.items() if (text := b.wait_reason)}
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held)
         response = await self._engine.request(request, ClusterBatches)
@@ -187,10 +196,10 @@ class BatchSubmitter:
     def _update(self, state: ClusterBatch) -> None:
         batch = self._batches.get(state.number)
         if batch is None:
-            batch = Batch(state, msgspec.json.decode(state.template, type=JobRow))
+            batch = Batch(state, msgspec.json.decode(state.template, type=JobRow), state.tasks)
             self._batches[state.number] = batch
         is_cancelled = state.cancellation != batch.state.cancellation
-        batch.state = replace(state, template="", active=[])
+        batch.state = replace(state, template="", tasks=None, active=[])
         if state.template:
             for index in batch.jobs.keys() - state.active:
                 self._forget(batch.jobs[index])
@@ -210,6 +219,7 @@ class BatchSubmitter:
             job.task.cancel()
         del job.batch.jobs[job.index]
         job.batch.waiting.discard(job.index)
+        job.batch.stranded.pop(job.index, None)
         self._exits.pop(job, None)
         if self._jobs.get(job.id) is job:  # A batch that is adopted again has a new number.
             del self._jobs[job.id]
@@ -243,8 +253,14 @@ class BatchSubmitter:
             if batch.state.startable:
                 self._window.request(batch)
             self._wakeup.set()
+        batch.stranded.pop(job.index, None)
+        if row.restart == "never" and self._locator.is_lost(row):
+            batch.stranded[job.index] = row
         if self._is_over(row):
             status = with_delivery(process_of(row, self._member.clock), row, self._locator.is_up)
+            status = status if row.state == "ended" else with_node_down(status)
+            if status.node == self._member.name:
+                status = replace(status, node=msgspec.UNSET)
             self._exit(job, with_cost(status, row.previous_cost))
         elif (
             batch.kill_reason is not None
@@ -266,9 +282,10 @@ class BatchSubmitter:
         job: BatchJob,
         status: api.Process | None = None,
         cancellation: Cancellation | None = None,
+        problem: str = "",
     ) -> None:
         state = job.batch.state
-        result = BatchJobExit(state.name, state.number, job.index, status, cancellation)
+        result = BatchJobExit(state.name, state.number, job.index, status, cancellation, problem)
         self._exits.setdefault(job, result)
         job.batch.waiting.discard(job.index)
         self._window.request(job.batch)  # The same transaction can refill the slot.
@@ -279,10 +296,13 @@ class BatchSubmitter:
             await self._killer.kill(self._member.reconciler.with_local_state(row), reason)
 
     def _is_over(self, row: JobRow) -> bool:
-        """Returns whether a job has delivered its results and bills, or is lost for good."""
+        """Returns whether a job has delivered its results and bills, or is lost for good.
+
+        A task waits for a node that is down, because a retry must know whether it has succeeded.
+        """
         is_up = self._locator.is_up
         if row.state != "ended":
-            return row.restart == "never" and self._locator.is_lost(row)
+            return not row.awaits_home and row.restart == "never" and self._locator.is_lost(row)
         if any(attempt.used or is_up(attempt.node) for attempt in row.lives):
             return False
         return not is_delivering(row, is_up)
@@ -308,7 +328,7 @@ class BatchSubmitter:
             outcome = "bankrupt" if error.code == INSUFFICIENT_FUNDS else "lost"
             cancellation = Cancellation(outcome, reason, "start_failed")
             # MX2005 means that only this job's name is taken.
-            self._exit(job, None, None if error.code == "MX2005" else cancellation)
+            self._exit(job, None, None if error.code == "MX2005" else cancellation, error.message)
 
     async def _find_or_register(self, job: BatchJob) -> None:
         member = self._member
@@ -316,12 +336,26 @@ class BatchSubmitter:
         if job.may_exist or job.is_stored:
             found = await member.load_job(job.name)
         if found is None or found.id != job.id:
+            try:
+                template = await self._template_of(job)
+            except ConfigError as error:  # The other tasks can still run.
+                self._exit(job, problem=error.message)
+                return
             if job.is_stored or not (share := await self._fund(job)):
                 self._exit(job)
                 return
             job.may_exist = True
-            await self._registration.register(job.row(share, self._member.clock), is_named=True)
+            await self._registration.register(job.row(template, share, member.clock), is_named=True)
         self._check(job)
+
+    async def _template_of(self, job: BatchJob) -> JobRow:
+        """Returns the batch's template, filled with the job's task if it has one."""
+        if job.batch.tasks is None:
+            return job.batch.template
+        request = GetTasks(job.batch.state.name, job.index - 1, count_max=1)
+        (task,) = (await self._engine.request(request, TaskPage)).tasks
+        values = [task.values[column] for column in job.batch.tasks.columns]
+        return job.batch.filled(values, self._member.env)
 
     async def _fund(self, job: BatchJob) -> str:
         """Waits for a share of a reservation; returns an empty string if the batch is killed.

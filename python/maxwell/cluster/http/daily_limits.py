@@ -1,18 +1,20 @@
 """Keeps the commands of an account that has a daily limit on the account's home node.
 
-Only that node counts the account's model calls. Modules call no hosted models, so they may run
-anywhere.
+Only that node counts the account's model calls, and those of a batch with a total. Modules call no
+hosted models, so they may run anywhere.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
+
+BATCH_TOTAL: Final = "the batch has --total-spend-max"
 
 
 def portable_commands(member: Member, home: str) -> list[JobRow]:
@@ -36,13 +38,13 @@ def check_can_limit(member: Member, home: str, account: str) -> None:
             )
 
 
-def stays_home_text(account: str, home: str) -> str:
-    """Explains why a command is pinned."""
-    return f"account {account!r} has a daily limit, so its commands run only on node {home}"
+def stays_home_text(limit: str, home: str) -> str:
+    """Explains why a command is pinned. `limit` says who has which limit."""
+    return f"{limit}, so its commands run only on node {home}"
 
 
-def forwarded_command_error(account: str, home: str) -> ConfigError:
+def forwarded_command_error(limit: str, home: str) -> ConfigError:
     """Returns the error for a command that was submitted on another node than `home`."""
     return ConfigError(
-        stays_home_text(account, home), code="MX1009", hint=f"submit the job on node {home}"
+        stays_home_text(limit, home), code="MX1009", hint=f"submit the job on node {home}"
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -13,6 +14,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.http.account_home_lookup import home_down_error
+from maxwell.cluster.http.daily_limits import BATCH_TOTAL, forwarded_command_error
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_files
@@ -21,13 +23,17 @@ from maxwell.cluster.jobs.vms.portability import is_plain_vm, pin_reason
 from maxwell.daemon.http.handlers import read_submit_body
 from maxwell.daemon.http.responses import encode, error_response, json_response
 from maxwell.daemon.http.validation import read_json_body
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.http.handlers import ClusterHandlers
+    from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
     from maxwell.daemon.storage.uploads import UploadStore
@@ -58,12 +64,16 @@ class HomeForwarder:
         homes: HomeNodes,
         proxy: ProxyClient,
         uploads: UploadStore,
+        *,
+        locator: JobLocator,
     ) -> None:
         self._member, self._handlers, self._homes = member, handlers, homes
-        self._proxy, self._uploads = proxy, uploads
+        self._proxy, self._uploads, self._locator = proxy, uploads, locator
         self.routes: Final = [
             Route(_SUBMIT_PATH, self._submit, methods=["POST"]),
             Route(f"{_SUBMIT_PATH}/{{name}}/stdin", self._stdin, methods=["POST"]),
+            Route(f"{_SUBMIT_PATH}/{{name}}/tasks", partial(self._read, handlers.tasks)),
+            Route(f"{_SUBMIT_PATH}/{{name}}/retry", partial(self._read, handlers.retry_submission)),
         ]
         self.home_routes: Final = [Route(_SUBMIT_PATH, self._accept, methods=["POST"])]
 
@@ -82,7 +92,9 @@ class HomeForwarder:
             # Unix socket clients send paths instead of uploads. Only they may read local files.
             if is_owner and (scope["method"], scope["path"]) == ("POST", _SUBMIT_PATH):
                 try:
-                    submission = await read_json_body(Request(scope, receive), api.Submission)
+                    submission = await read_json_body(
+                        Request(scope, receive), api.Submission, has_tasks=True
+                    )
                     if not _is_forwardable(replace(submission, carry=False)):
                         raise ConfigError(
                             f"the grant is on node {node}; through another node, it can run only "
@@ -104,16 +116,51 @@ class HomeForwarder:
     async def _submit(self, request: Request) -> ASGIApp:
         submission = await read_submit_body(request)
         process = submission.process or {}
+        if submission.is_retry:
+            return await self._retry(submission)
         if isinstance(reference := process.get("account"), str):
             node, account = await self._homes.of_account(reference)
             submission = replace(submission, process=process | {"account": account})
             if node != self._member.name:
                 return await self._forward(submission, account, node)
+        return await self._take(submission)
+
+    async def _take(self, submission: api.Submission) -> ASGIApp:
         names = await self._handlers.take(submission)
         return json_response(api.Submitted(processes=names), _CREATED)
 
+    async def _home_of(self, batch: str) -> str:
+        """Returns the node that has a batch, or this node if the name is unknown."""
+        found = await self._locator.peer_process(batch)
+        return self._member.name if found is None else str(found.node)
+
+    async def _read(
+        self, local_handler: Callable[[Request], Awaitable[ASGIApp]], request: Request
+    ) -> ASGIApp:
+        """Serves a request from a batch's home. The proxy does not hide an incomplete response."""
+        name: str = request.path_params["name"]
+        if (home := await self._home_of(name)) == self._member.name:
+            return await local_handler(request)
+        return self._proxy.to(home, grant=None, unreachable=home_down_error(repr(name), home))
+
+    async def _retry(self, submission: api.Submission) -> ASGIApp:
+        """Sends a retry to its batch's home, through the node that has its carried directory."""
+        process = submission.process or {}
+        name = str(process.get("name", ""))
+        home = await self._home_of(name) if name else self._member.name
+        if (node := submission.carry_node or home) != self._member.name:
+            what = f"the directory of {name!r}" if submission.carry_node else repr(name)
+            body = encode(_ForwardedSubmission(submission, None, submission.has_default_parallel))
+            down = home_down_error(what, node)
+            return self._proxy.to(node, grant=None, unreachable=down, body=body)
+        if home == node:
+            return await self._take(submission)
+        return await self._forward(submission, str(process.get("account", DEFAULT_ACCOUNT)), home)
+
     async def _forward(self, submission: api.Submission, account: str, node: str) -> ASGIApp:
         member = self._member
+        if "total_spend_max" in (submission.process or {}):
+            raise forwarded_command_error(BATCH_TOTAL, node)
         if is_plain_vm(submission):
             config = (await to_submit_request(submission, self._uploads)).processes[0]
             submission = replace(submission, carry=not pin_reason(submission, config))
@@ -143,7 +190,7 @@ class HomeForwarder:
         )
 
         def is_cached() -> bool:
-            has_row = not spec.attach and "count" not in (spec.process or {})
+            has_row = not (spec.attach or spec.tasks) and "count" not in (spec.process or {})
             if not has_row or member.reconciler.is_upgraded:  # Handlers load rows on demand.
                 return True
             return any(row.id == spec.id for row in member.jobs.values())
@@ -159,8 +206,10 @@ class HomeForwarder:
         return respond
 
     async def _accept(self, request: Request) -> ASGIApp:
-        forwarded = await read_json_body(request, _ForwardedSubmission)
+        forwarded = await read_json_body(request, _ForwardedSubmission, has_tasks=True)
         forwarded.submission.has_default_parallel = forwarded.has_default_parallel
+        if forwarded.submission.carry_node == self._member.name and forwarded.directory is None:
+            return await self._retry(forwarded.submission)
         names = await self._handlers.router.submit(forwarded.submission, forwarded.directory)
         return json_response(api.Submitted(processes=names), _CREATED)
 

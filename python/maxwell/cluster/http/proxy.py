@@ -39,6 +39,8 @@ PROXY_PATH: Final = "/v1/cluster/proxy"
 KEEP_ALIVE_S: Final = 2.0
 IDLE_TIMEOUT_S: Final = 20.0
 """A peer that sends no frame for this long is considered down."""
+_PART_BYTES: Final = 256 << 10
+"""A body is encrypted in parts, because a task list can make it large."""
 _PATHS_WITH_ENV: Final = re.compile(rf"{API}/processes(/[^/]+/exec)?")
 _UNKNOWN_ENDPOINT: Final = b'{"code":"MX1001"'
 _FRAME_HEADER: Final = struct.Struct(">BI")
@@ -248,7 +250,8 @@ def _is_known(envelope: _Envelope) -> bool:
 async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | None) -> None:
     """Writes a request body to `pipe`, and returns when the client disconnects."""
     if replacement is not None:
-        await pipe.write(replacement)
+        for start in range(0, len(replacement), _PART_BYTES):
+            await pipe.write(replacement[start : start + _PART_BYTES])
         await pipe.write(b"")
     while (message := await receive())["type"] == "http.request":
         if message.get("body"):

@@ -14,6 +14,7 @@ from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
+    BATCH_TOTAL,
     check_can_limit,
     forwarded_command_error,
     portable_commands,
@@ -24,6 +25,7 @@ from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
+    SPEC_BYTES_MAX,
     carried_directory,
     is_portable,
     pending_uploads,
@@ -39,10 +41,11 @@ from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
-from maxwell.errors import ConfigError, MaxwellError, VmError
+from maxwell.errors import ConfigError, MaxwellError, NodeError, VmError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -61,8 +64,6 @@ PLACEMENT_TIMEOUT_S: Final = 10.0
 QUEUE_TIMEOUT_S: Final = 3.0
 """Once a job has been queued for this long, submissions return without waiting."""
 JOIN_POLLS: Final = 40
-SPEC_BYTES_MAX: Final = 256 << 10
-"""Maximum job spec size. Each is stored with its job's result."""
 
 
 class CarriedDirectory(msgspec.Struct, frozen=True):
@@ -89,6 +90,23 @@ class _PreparedJob(NamedTuple):
     row: JobRow
     spec: api.Submission
     parsed: Submit
+
+
+def _retry_submission(
+    submission: api.Submission, parsed: Submit, directory: CarriedDirectory | None
+) -> str:
+    """Returns what retries a portable batch. Unlike its job spec, this names the client's files."""
+    config = parsed.processes[0]
+    process = (submission.process or {}) | {"count": config.count, "parallel": config.parallel}
+    if directory is not None:
+        process["folder"] = directory.path
+    submission = replace(
+        submission,
+        process=process,
+        has_default_parallel=config.has_default_parallel,
+        carry_node="" if directory is None else directory.node,
+    )
+    return retry_submission(submission, parsed.tasks)
 
 
 class SubmissionRouter:
@@ -150,10 +168,10 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
-        if account := await self._limited_account(submission):
+        if limit := await self._pinning_limit(submission):
             if directory is not None:
-                raise forwarded_command_error(account, self._member.name)
-            warning = f"{stays_home_text(account, self._member.name)}, and nothing is carried"
+                raise forwarded_command_error(limit, self._member.name)
+            warning = f"{stays_home_text(limit, self._member.name)}, and nothing is carried"
             return await self._submit_pinned(submission, warnings=(warning,))
         if is_plain_vm(submission) and not REQUEST_GRANT.get():
             job = await self._prepare_vm(submission)
@@ -165,17 +183,20 @@ class SubmissionRouter:
             row=await self._member.files.replicate(self._member.env.encrypt_row(job.row))
         )
         if job.parsed.processes[0].is_template:
-            return await self._submit_pinned(job.spec, batch_template=job.row)
+            kept = _retry_submission(submission, job.parsed, directory)
+            return await self._submit_pinned(job.spec, batch_template=job.row, kept=kept)
         return await self._start(job, submission, directory)
 
-    async def _limited_account(self, submission: api.Submission) -> str:
-        """Returns the account whose daily limit pins a command that could move, if there is one."""
+    async def _pinning_limit(self, submission: api.Submission) -> str:
+        """Describes the dollar limit that pins a command that could move, if there is one."""
         process = submission.process or {}
         could_move = "command" in process and (submission.carry or is_plain_vm(submission))
         account = process.get("account", DEFAULT_ACCOUNT)
         if not could_move or not isinstance(account, str):
             return ""
-        return account if await self._member.billing.has_daily_limit(account) else ""
+        if await self._member.billing.has_daily_limit(account):
+            return f"account {account!r} has a daily limit"
+        return BATCH_TOTAL if "total_spend_max" in process else ""
 
     async def _check_fleet_limits(self, submission: api.Submission) -> None:
         """Rejects a fleet that sets a daily limit which an unfinished job could escape."""
@@ -230,6 +251,17 @@ class SubmissionRouter:
                 raise ConfigError("count: requires parallel when carry is set", code="MX1009")
             return None
         config = parsed.processes[0]
+        account, _, home = config.account.partition("@")  # This node may have taken it over.
+        awaits_home = bool(parsed.tasks or parsed.is_retry or config.failures_max)
+        if home and awaits_home:  # The batch could not follow the account when the home returns.
+            if submission.carry:
+                raise NodeError(
+                    f"cannot spread tasks over the cluster while node {home}, which has account "
+                    f"{account!r}, is down",
+                    code="MX2031",
+                    hint="start that node, use another account, or omit --carry",
+                )
+            return None
         result_streams = await self._member.rewards.streams_of(config.rewards)
         if result_streams is None:
             if directory is not None:
@@ -256,8 +288,10 @@ class SubmissionRouter:
             vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
-        account, _, home = config.account.partition("@")  # This node may have taken it over.
-        stored = replace(spec, id="", has_default_parallel=False)  # Older nodes reject it.
+        stored = replace(  # Older nodes reject these fields.
+            spec, id="", has_default_parallel=False, tasks=None, is_retry=False, withheld_env=[],
+            carry_node="",
+        )  # fmt: skip
         if home:
             stored.process = (spec.process or {}) | {"account": account}
         row = JobRow(
@@ -275,6 +309,7 @@ class SubmissionRouter:
             else 0,
             is_urgent=has_bid and not config.is_template,
             is_paced=config.has_default_parallel and config.spend_max_microusd is not None,
+            awaits_home=awaits_home,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,
             folder=carried.digest,
@@ -324,8 +359,12 @@ class SubmissionRouter:
         batch_template: JobRow | None = None,
         *,
         warnings: tuple[str, ...] = (),
+        kept: str = "",
     ) -> list[str]:
-        """Submits a pinned process or a batch to the engine, under a cluster-wide unique name."""
+        """Submits a pinned process or a batch to the engine, under a cluster-wide unique name.
+
+        `kept` is the submission that retries a batch with a `batch_template`.
+        """
         if batch_template is None:
             check_in_place(submission)
         process, pinned = submission.process, self._member.pinned
@@ -357,7 +396,8 @@ class SubmissionRouter:
                     if batch_template is None:
                         return await self._submit_local(named, warnings)
                     request = await to_submit_request(named, self._uploads)
-                    request = replace(request, warnings=request.warnings + batch_template.warnings)
+                    warnings = request.warnings + batch_template.warnings
+                    request = replace(request, warnings=warnings, retry_submission=kept)
                     names = await self.batches.submit(request, batch_template)
                     await pinned.wait_superseded(names)
                     return names

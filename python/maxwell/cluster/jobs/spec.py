@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 DEFAULT_UMASK: Final = 0o022
 """The umask of a carried command. Job rows omit this value, so older nodes can still run them."""
+SPEC_BYTES_MAX: Final = 256 << 10
+"""Maximum job spec size. Each is stored with its job's result."""
 _PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")
 """Prefixes of references that every node can resolve."""
 _CACHED: Final = "cache:"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 _Row: TypeAlias = tuple[str, str, object] | None
 """The home, key and value of a replicated row; None for a row that is not replicated."""
+_NEWER_CAUSES: Final = ("provider_credit", "provider_key", "failures_max")
+"""Release 0.2 could not adopt a ledger with a cursor that has one of these."""
 
 
 class LedgerExporter:
@@ -154,6 +156,8 @@ class LedgerExporter:
     def _template(self, _number: int, template: BatchTemplate) -> _Row:
         config = template.config
         public = replace(config, account=replica_name(config.account), env=(), guest_env=())
+        if template.stays_home:  # Adopters of every version then treat it as pinned.
+            template = replace(template, cluster_job="")
         if not template.cluster_job:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
@@ -161,6 +165,8 @@ class LedgerExporter:
 
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]
+        if cursor.cancellation and cursor.cancellation.cause in _NEWER_CAUSES:
+            cursor = replace(cursor, cancellation=cursor.cancellation._replace(cause=None))
         return home, f"cursors/{key.partition('/')[2]}", cursor
 
     def _result(self, _number: int, status: Process) -> _Row:

@@ -20,6 +20,7 @@ from maxwell.daemon.storage.batch_state import batch_status
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.grants import GrantManager
-    from maxwell.daemon.storage.batch_state import BatchCursor
+    from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -142,18 +143,23 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
 
 def _pinned(replica: Replica, now: datetime) -> dict[str, Process]:
     return replica.pinned | {
-        name: batch_status(0, template, _abandoned(replica.cursors[name]), now.timestamp())
+        name: batch_status(
+            0, template, _abandoned(template, replica.cursors[name]), now.timestamp()
+        )
         for name, template in replica.batches.items()
         if not template.cluster_job
     }
 
 
-def _abandoned(cursor: BatchCursor) -> BatchCursor:
-    """Returns a copy in which the active jobs have failed and the queued ones are cancelled."""
+def _abandoned(template: BatchTemplate, cursor: BatchCursor) -> BatchCursor:
+    """Returns a copy in which the active jobs have failed and the queued ones are cancelled.
+
+    The jobs of a batch that stays at home remain active, because they may be on other nodes.
+    """
     cursor = deepcopy(cursor)
     cursor.cancellation = Cancellation("lost", "", "node_lost")
-    for index in sorted(cursor.active):
-        cursor.finish(index, None)
+    for index in () if template.stays_home else sorted(cursor.active):
+        cursor.finish(index, None, TaskResult(outcome="failed", cause="node_lost"))
     return cursor
 
 

@@ -12,6 +12,7 @@ import msgspec
 
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Process
+from maxwell.config.tasks import TaskTemplate
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
 
@@ -83,9 +84,11 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     """The batch's process number, which distinguishes batches that reuse a name."""
     index: int
     status: Process | None = None
-    """None if the job could not be submitted."""
+    """None if the job could not be submitted. It names a node only if that is a peer."""
     cancellation: Cancellation | None = None
     """Cancels the queued jobs, if they cannot run either."""
+    problem: str = ""
+    """Why the job could not be submitted."""
 
 
 class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
@@ -97,7 +100,7 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     is_full: bool = False
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}
-    """Why a batch's next job waits for credits, by batch number."""
+    """Why a batch waits for credits or for a node that is down, by batch number."""
     held: set[int] = set()
     """The numbers of the batches whose next job waits for room at the model provider."""
 
@@ -116,6 +119,8 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     startable: bool
     """Whether the next job may leave the queue now."""
     cancellation: Cancellation | None
+    tasks: TaskTemplate | None = None
+    """Sent with `template`. `GetTasks` has each job's values."""
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
@@ -144,6 +149,7 @@ class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):
 
     name: str
     after: int = 0
+    count_max: int = 500
 
 
 class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):

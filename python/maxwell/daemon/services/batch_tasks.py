@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.batch_state import BatchTemplate
     from maxwell.daemon.storage.task_store import TaskStore
 
-_PAGE_TASKS: Final = 500
 _PAGE_BYTES: Final = 4 << 20
 """A page ends early once its values are this large, so that the engine stays responsive."""
 _QUEUED: Final = TaskResult(outcome="queued")
@@ -54,12 +53,11 @@ class BatchTasks:
             self._store.add_rows(name, request.task_rows)
         count, submission = template.config.count, request.retry_submission
         self._store.save(name, BatchRecord(template.submitted_s, count, tasks, submission))
-        return replace(template, tasks=tasks), cursor
+        return replace(template, tasks=tasks, is_retry=request.is_retry), cursor
 
     def close(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int) -> None:
         """Records how a batch has ended, and drops its submission if nothing is left to retry."""
-        record = self._store.record(template.config.name)
-        if record is None or record.submitted_s != template.submitted_s:
+        if (record := self._own_record(template)) is None:
             return
         spent_microusd = max(spent_microusd, total(cursor.models).cost_microusd)
         cursor = replace(
@@ -82,6 +80,13 @@ class BatchTasks:
     def has_succeeded(self, batch: str, index: int) -> bool:
         return (self._store.result(batch, index) or _QUEUED).outcome == "succeeded"
 
+    def add_bits(self, template: BatchTemplate, index: int, bits_q32: int) -> None:
+        """Credits a task with an attempt's bits. Unlike costs, a job's status does not sum them."""
+        if bits_q32 and self._own_record(template):
+            before = self._store.result(template.config.name, index) or _QUEUED
+            result = replace(before, bits_q32=before.bits_q32 + bits_q32)
+            self._store.set_result(template.config.name, index, result)
+
     def end_job(
         self, template: BatchTemplate, index: int, exited: Process | None, problem: str
     ) -> TaskResult:
@@ -91,10 +96,11 @@ class BatchTasks:
         result = task_result(
             exited, before, heeds_blockers=template.heeds_blockers, problem=problem
         )
-        self._store.set_result(name, index, result)
+        if self._own_record(template):
+            self._store.set_result(name, index, result)
         return result
 
-    def page(self, batch: Process, after: int) -> list[Task]:
+    def page(self, batch: Process, after: int, count_max: int) -> list[Task]:
         """Returns the tasks that follow an index.
 
         Raises:
@@ -105,7 +111,7 @@ class BatchTasks:
         if cursor is None:
             raise _missing(batch)
         tasks, size_bytes = list[Task](), 0
-        for index in range(after + 1, min(record.count, after + _PAGE_TASKS) + 1):
+        for index in range(after + 1, min(record.count, after + count_max) + 1):
             values: dict[str, str] = {}
             if record.tasks is not None:
                 row = self._store.row(batch.name, index) or ()
@@ -153,6 +159,11 @@ class BatchTasks:
                 hint="raise --total-spend-max, which includes what the batch has spent so far",
             )
 
+    def _own_record(self, template: BatchTemplate) -> BatchRecord | None:
+        """Returns a batch's record, unless it was adopted or another node has continued it."""
+        record = self._store.record(template.config.name)
+        return record if record and record.submitted_s == template.submitted_s else None
+
     def _record(self, batch: Process) -> BatchRecord:
         if (record := self._store.record(batch.name)) is None:
             raise _missing(batch)
@@ -172,6 +183,12 @@ def _current(result: TaskResult, index: int, cursor: BatchCursor) -> TaskResult:
 
 
 def _missing(batch: Process) -> NodeError:
+    if batch.node and batch.cause == "node_lost":
+        return NodeError(
+            f"the tasks of {batch.name!r} are on node {batch.node}, which is down",
+            code="MX2031",
+            hint="start that node; the batch then continues",
+        )
     return NodeError(
         f"this node does not have the results of each task of {batch.name!r}",
         code="MX2002",

@@ -357,6 +357,8 @@ class BatchManager:
         self.forget(name)
         batch = self._batches.get(name)
         if batch is not None and batch.template.submitted_s == template.submitted_s:
+            if (cursor.succeeded, cursor.failed) != (batch.cursor.succeeded, batch.cursor.failed):
+                self._persistent.tasks.forget(name)  # The results of some tasks are missing.
             batch.cursor, batch.synced = cursor, None  # Waiting clients follow its number.
             self._save(batch)
         elif batch is not None:
@@ -513,8 +515,12 @@ class BatchManager:
     def on_attempt_exit(self, config: ProcessConfig, exited: api.Process) -> None:
         """Adds the usage of an exited process to its batch, if it has one."""
         if (batch := self._batches.get(config.batch)) is not None:
-            batch.cursor.add_attempt(exited)
+            self._add_attempt(batch, config.index, exited)
             self._save(batch)
+
+    def _add_attempt(self, batch: _Batch, index: int, exited: api.Process) -> None:
+        batch.cursor.add_attempt(exited)
+        self.tasks.add_bits(batch.template, index, exited.bits_q32)
 
     def on_job_exit(self, config: ProcessConfig, exited: api.Process | None) -> None:
         """Frees the slot of a process that will not restart, if it belongs to a batch."""
@@ -541,7 +547,7 @@ class BatchManager:
             for index in sorted(batch.cursor.active):
                 name = member_name(batch.config.name, index)
                 if name in lost:
-                    batch.cursor.add_attempt(lost[name])
+                    self._add_attempt(batch, index, lost[name])
                 if name not in resumed:
                     self._end_job(batch, index, lost.get(name))
             self._save(batch)
@@ -552,9 +558,9 @@ class BatchManager:
             batch = self._batches.get(job.batch)
             if batch and batch.number == job.number and job.index in batch.cursor.active:
                 if job.status is not None:
-                    batch.cursor.add_attempt(job.status)
+                    self._add_attempt(batch, job.index, job.status)
                     batch.cursor.add_warnings(job.status, batch.template)
-                self._end_job(batch, job.index, job.status)
+                self._end_job(batch, job.index, job.status, job.problem)
                 batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
                 self._save(batch)
         for number, last_index in request.last_indexes.items():
@@ -593,7 +599,8 @@ class BatchManager:
         if state.startable or not (batch.has_queued and batch.has_free_slot):
             self._unsynced.pop(batch.number, None)
         if before is None:
-            return replace(state, template=batch.template.cluster_job, active=sorted(cursor.active))
+            template, tasks = batch.template.cluster_job, batch.template.tasks
+            return replace(state, template=template, tasks=tasks, active=sorted(cursor.active))
         taken = [
             n for n in range(before.last_index + 1, cursor.last_index + 1) if n in cursor.active
         ]

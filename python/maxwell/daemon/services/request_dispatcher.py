@@ -416,8 +416,9 @@ class RequestDispatcher:
                 return self.batches.sync(operation)
             case batch_messages.GetBatchRoom():
                 return self.batches.room(operation)
-            case batch_messages.GetTasks(name, after):
-                return batch_messages.TaskPage(self.batches.tasks.page(self._batch(name), after))
+            case batch_messages.GetTasks(name, after, count_max):
+                tasks = self.batches.tasks.page(self._batch(name), after, count_max)
+                return batch_messages.TaskPage(tasks)
             case batch_messages.GetRetrySubmission(name):
                 return messages.Text(self.batches.tasks.retryable(self._batch(name)).submission)
             case messages.ListProcesses():

@@ -40,6 +40,12 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     vm_backend: str = ""
     fleet_warnings: tuple[str, ...] = ()
     tasks: TaskTemplate | None = None
+    is_retry: bool = False
+
+    @property
+    def stays_home(self) -> bool:
+        """Whether no other node may continue it, since the tasks and their results are here."""
+        return self.heeds_blockers or self.is_retry
 
     @property
     def heeds_blockers(self) -> bool:
@@ -125,7 +131,8 @@ class BatchCursor(msgspec.Struct):
         if result.outcome == "succeeded":
             self.succeeded, self.failures_in_row = self.succeeded + 1, 0
             return
-        self.failed, self.failures_in_row = self.failed + 1, self.failures_in_row + 1
+        self.failed += 1
+        self.failures_in_row += result.cause not in ("node_lost", "node_shutdown")
         # Other reasons quote amounts and times, which differ between jobs.
         has_group = result.cause == "exited" or (exited and total(exited.models).blocker)
         group = result.reason if has_group else result.cause

@@ -34,7 +34,7 @@ def blocker_of(exited: Process | None) -> str:
 def task_result(
     exited: Process | None, before: TaskResult | None, *, heeds_blockers: bool, problem: str = ""
 ) -> TaskResult:
-    """Adds a job to its task's earlier result.
+    """Adds a job to its task's earlier result, except for its bits and a peer's process numbers.
 
     Args:
         exited: None if the job could not be started, because of `problem`.
@@ -54,12 +54,13 @@ def task_result(
     elif exited.outcome == "finished":
         reason = f"exit code {exited.exit_code}"
         reason += f", after the model error {bill.error}" if bill.error[:1].isdecimal() else ""
+    pids = () if exited.node or not exited.pid else (*exited.attempts.pids, exited.pid)
     return TaskResult(
         outcome="succeeded" if is_success else "failed",
         cause="" if is_success else cause,
         reason="" if is_success else reason[:_REASON_LENGTH_MAX],
         exit_code=exited.exit_code,
-        attempts=before.attempts + exited.restarts + 1,
+        attempts=before.attempts + exited.restarts + bool(exited.pid),
         calls=before.calls + bill.calls,
         input_tokens=before.input_tokens + bill.input_tokens,
         cached_tokens=before.cached_tokens + bill.cached_tokens,
@@ -67,7 +68,7 @@ def task_result(
         cost_microusd=before.cost_microusd + bill.cost_microusd,
         unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
         energy_uj=before.energy_uj + exited.used_uj,
-        bits_q32=before.bits_q32 + exited.bits_q32,
+        bits_q32=before.bits_q32,
         delay_ns=before.delay_ns + bill.delay_ns,
-        pids=(*before.pids, *exited.attempts.pids, exited.pid)[-PIDS_MAX:],
+        pids=(*before.pids, *pids)[-PIDS_MAX:],
     )
