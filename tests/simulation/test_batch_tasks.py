@@ -252,7 +252,7 @@ async def test_task_has_no_result_while_its_node_is_down(world, fault):
     await drain(a, on=False)
     getattr(b, fault)()
     status = await status_when(batch, lambda status: status.reason)
-    assert "waiting for node b, which is down and has job j-2" in status.reason
+    assert "j-2 is waiting for node b, which is down" in status.reason
     assert [one.outcome for one in await results(batch, a)] == ["succeeded", "active", "queued"]
     b.resume()
     await (a.client.remove(b) if fault == "destroy" else join(b))
@@ -260,6 +260,24 @@ async def test_task_has_no_result_while_its_node_is_down(world, fault):
     assert failures == ({} if fault == "pause" else {"node_lost": 1})
     if failures:
         assert (await retry(batch, a)).batch.succeeded == 3
+
+
+@pytest.mark.parametrize("then", ["return", "remove", "kill"])
+@simulated
+async def test_task_has_no_result_until_its_files_are_delivered(world, then):
+    a, b = await funded_cluster(world, "ab")
+    await open_unaudited(a, "lab", "1 kJ")
+    await drain(b)
+    batch = define(world, a, Script((Sleep(3), Write("out"))), 1, account="lab")
+    await world.send(batch, via=b)
+    await world.until(lambda: running(world))
+    b.crash()
+    assert "waiting for node b" in (await status_when(batch, lambda status: status.reason)).reason
+    await {"return": join, "remove": a.client.remove, "kill": lambda _: world.kill(batch)}[then](b)
+    await world.wait(batch)
+    (result,) = await results(batch, a)
+    assert result.cause == ("" if then == "return" else "results_missing")
+    batch.is_over = True  # The invariants count a job whose results are missing as a success.
 
 
 @simulated

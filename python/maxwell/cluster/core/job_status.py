@@ -213,6 +213,14 @@ def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
     return bool(row.folder_at) and not _blocking_node(row, is_up)
 
 
+def awaited_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
+    """Returns a node that is down, and without which a job's outcome is not final."""
+    if row.state == "ended":
+        return _blocking_node(row, is_up) if row.folder_at and row.folder != row.sent else ""
+    is_lost = row.state != "waiting" and row.restart == "never" and not is_up(row.node)
+    return row.node if is_lost else ""
+
+
 def _blocking_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
     """Returns a node that is down, and without which a job's results cannot be delivered."""
     if not is_up(row.directory_node):

@@ -42,16 +42,16 @@ class Batch:
     """Makes the jobs get their funds in order."""
     is_underfunded: bool = False
     """Whether a job waits for the account to reserve its funds."""
-    stranded: dict[int, JobRow] = field(default_factory=dict[int, "JobRow"])
-    """The jobs that will not restart and whose node is down, by index."""
+    stranded: dict[int, str] = field(default_factory=dict[int, str])
+    """The `awaited_node` of each task that has one, by index."""
 
     @property
     def wait_reason(self) -> str:
         """Describes what the batch waits for, if that is a node or funds."""
-        if row := next(iter(self.stranded.values()), None):
+        for index, node in self.stranded.items():
             return (
-                f"waiting for node {row.node}, which is down and has job {row.name}; start that "
-                f"node, or run `maxwell node rm {row.node}`"
+                f"job {self.jobs[index].name} is waiting for node {node}, which is down; start "
+                f"that node, or run `maxwell node rm {node}`"
             )
         return funding_wait(self.template) if self.is_underfunded else ""
 

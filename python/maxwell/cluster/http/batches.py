@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import (
+    awaited_node,
     is_delivering,
     process_of,
     with_cost,
@@ -254,9 +255,11 @@ class BatchSubmitter:
                 self._window.request(batch)
             self._wakeup.set()
         batch.stranded.pop(job.index, None)
-        if row.restart == "never" and self._locator.is_lost(row):
-            batch.stranded[job.index] = row
-        if self._is_over(row):
+        # A retry must know whether a task has succeeded.
+        is_awaited = row.awaits_home and batch.kill_reason is None
+        if is_awaited and (node := awaited_node(row, self._locator.is_up)):
+            batch.stranded[job.index] = node
+        elif self._is_over(row):
             status = with_delivery(process_of(row, self._member.clock), row, self._locator.is_up)
             status = status if row.state == "ended" else with_node_down(status)
             if status.node == self._member.name:
@@ -296,13 +299,10 @@ class BatchSubmitter:
             await self._killer.kill(self._member.reconciler.with_local_state(row), reason)
 
     def _is_over(self, row: JobRow) -> bool:
-        """Returns whether a job has delivered its results and bills, or is lost for good.
-
-        A task waits for a node that is down, because a retry must know whether it has succeeded.
-        """
+        """Returns whether a job has delivered its results and bills, or is lost for good."""
         is_up = self._locator.is_up
         if row.state != "ended":
-            return not row.awaits_home and row.restart == "never" and self._locator.is_lost(row)
+            return row.restart == "never" and self._locator.is_lost(row)
         if any(attempt.used or is_up(attempt.node) for attempt in row.lives):
             return False
         return not is_delivering(row, is_up)
