@@ -70,6 +70,9 @@ def test_rejected_key_stops_a_batch_that_continues_after_a_crash(cluster, tmp_pa
         assert [result.attempts for result in results] == [2, 1, 1]
         assert sum(r.cost_microusd for r in results) == provider.invoice.total_microusd == 30_000
     assert all(result.output_tokens for result in results)
+    for daemon in cluster.daemons:
+        calls = daemon.request("calls", "agents")
+        assert all(f"agents-{index}" in calls for index in (1, 2, 3))
     assert [(tmp_path / f"out{n}").read_text() for n in range(3)] == [
         f"<secret{n} {{n}}>\n" for n in range(3)
     ]

@@ -84,7 +84,7 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
     assert row.schema == BLOCKER_SCHEMA, "an older node would not report a rejected key"
     assert b"second" not in world.replicas()
     found = await results(batch, b)
-    assert [(one.cost_microusd, one.attempts, one.pids) for one in found] == [(CENT, 1, ())] * 2
+    assert [(one.cost_microusd, one.attempts) for one in found] == [(CENT, 1)] * 2
     assert all(one.energy_uj > CALL.price.energy_uj for one in found)
 
 

@@ -262,8 +262,6 @@ class BatchSubmitter:
         elif self._is_over(row):
             status = with_delivery(process_of(row, self._member.clock), row, self._locator.is_up)
             status = status if row.state == "ended" else with_node_down(status)
-            if status.node == self._member.name:
-                status = replace(status, node=msgspec.UNSET)
             self._exit(job, with_cost(status, row.previous_cost))
         elif (
             batch.kill_reason is not None

@@ -318,6 +318,10 @@ class ClusterHandlers(LocalHandlers):
         logs = ClusterLogs(self._member, self._locator, row, request.query_params, self._open_logs)
         return await logs.response()
 
+    async def tasks(self, request: Request) -> Response:
+        """Streams the table of a batch on any node, for a caller that counts its rows."""
+        return await self._locator.route_to_owner(request, super().tasks)
+
     async def kill(self, request: Request) -> Response:
         """Kills a process on any node."""
         row = await self._locator.job(request)

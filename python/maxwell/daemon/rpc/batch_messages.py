@@ -84,7 +84,7 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     """The batch's process number, which distinguishes batches that reuse a name."""
     index: int
     status: Process | None = None
-    """None if the job could not be submitted. It names a node only if that is a peer."""
+    """None if the job could not be submitted."""
     cancellation: Cancellation | None = None
     """Cancels the queued jobs, if they cannot run either."""
     problem: str = ""

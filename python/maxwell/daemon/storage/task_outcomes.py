@@ -34,7 +34,7 @@ def blocker_of(exited: Process | None) -> str:
 def task_result(
     exited: Process | None, before: TaskResult | None, *, heeds_blockers: bool, problem: str = ""
 ) -> TaskResult:
-    """Adds a job to its task's earlier result, except for its bits and a peer's process numbers.
+    """Adds a job to its task's earlier result, except for the bits, which each attempt adds.
 
     Args:
         exited: None if the job could not be started, because of `problem`.
@@ -54,7 +54,7 @@ def task_result(
     elif exited.outcome == "finished":
         reason = f"exit code {exited.exit_code}"
         reason += f", after the model error {bill.error}" if bill.error[:1].isdecimal() else ""
-    pids = () if exited.node or not exited.pid else (*exited.attempts.pids, exited.pid)
+    pids = (*exited.attempts.pids, exited.pid) if exited.pid else ()
     return TaskResult(
         outcome="succeeded" if is_success else "failed",
         cause="" if is_success else cause,
