@@ -17,16 +17,20 @@ READING_LIST = ("collections", "bisect", "sched", "heapq")
 
 
 def next_message(request: dict[str, Any]) -> dict[str, Any]:
-    """Reads four pages and answers, or alternates between two tools forever."""
-    tools = [tool["function"]["name"] for tool in request["tools"]]
+    """Answers, ends a shell session, reads four pages, or alternates between two tools forever."""
+    tools = [tool["function"]["name"] for tool in request.get("tools", ())]
     step = len(request["messages"]) // 2
-    if tools != ["read_docs"]:
-        name = "web"
+    if not tools:
+        return {"role": "assistant", "content": "42"}
+    if tools == ["bash"]:
+        arguments = {"command": "echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT"}
+    elif tools != ["read_docs"]:
+        arguments = {"name": "web"}
     elif step < len(READING_LIST):
-        name = READING_LIST[step]
+        arguments = {"name": READING_LIST[step]}
     else:
         return {"role": "assistant", "content": "heapq implements a priority queue."}
-    function = {"name": tools[step % len(tools)], "arguments": json.dumps({"name": name})}
+    function = {"name": tools[step % len(tools)], "arguments": json.dumps(arguments)}
     call = {"id": f"call_{step}", "type": "function", "function": function}
     return {"role": "assistant", "content": None, "tool_calls": [call]}
 
@@ -72,6 +76,7 @@ class Handler(BaseHTTPRequestHandler):
         request = json.loads(data)
         choice = {"index": 0, "message": next_message(request), "finish_reason": "stop"}
         usage = {"prompt_tokens": len(data) // 4, "completion_tokens": 150}
+        usage["total_tokens"] = sum(usage.values())
         self._reply(200, headers, {"model": request["model"], "choices": [choice], "usage": usage})
 
     def _reply(self, status: int, headers: dict[str, str], body: dict[str, Any]) -> None:

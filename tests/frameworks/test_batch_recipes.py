@@ -1,0 +1,86 @@
+"""The batch guide's recipes work as written, and a task whose calls are refused has failed."""
+
+import csv
+import io
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from support.guests import REPOSITORY
+from support.node_process import NodeProcess
+from support.provider import Behavior, serving
+
+pytestmark = pytest.mark.slow
+
+GUIDE = (REPOSITORY / "docs/guides/batches.md").read_text()
+FILES = dict(re.findall(r"Save this as `(.+?)`.*\n\n```\w+\n((?s:.*?))```", GUIDE))
+SCRIPTED = (sys.executable, REPOSITORY / "examples/agents/scripted_provider.py")
+
+
+def commands(batch):
+    (block,) = (
+        b for b in re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL) if f"--name {batch} " in b
+    )
+    return block
+
+
+@pytest.fixture
+def project(harness_project):
+    """Has the guide's files, and a node with its reward."""
+    project = harness_project
+    for name, text in FILES.items():
+        (project.directory / name).write_text(text)
+    node = NodeProcess(project.home / "state", project.directory / "node.toml", "--no-web-ui")
+    project.environ["MAXWELL_NODE"] = str(node.state)
+    venv, rest = project.environ["PATH"].split(":", 1)
+    project.environ["PATH"] = f"{venv}:{Path(sys.executable).parent}:{rest}"
+    node.start()
+    try:
+        node.await_ready()
+        yield project
+    finally:
+        node.stop()
+
+
+def export(project, batch):
+    done = project.execute("maxwell", "report", batch, "--csv")
+    return list(csv.DictReader(io.StringIO(done.stdout)))
+
+
+def follow(project, batch):
+    done = project.execute(*SCRIPTED, "bash", "-ec", commands(batch))
+    assert done.returncode == 0, (
+        done.stderr + project.execute("maxwell", "logs", f"{batch}-1").stdout
+    )
+    rows = export(project, batch)
+    assert [row["outcome"] for row in rows] == ["succeeded"] * 3
+    return rows, done.stdout
+
+
+def test_values_reach_a_shell(project):
+    follow(project, "hello")
+    assert (project.directory / "hello/c/prompt.txt").read_text().startswith("What is 9 plus 4?")
+
+
+def test_mini_swe_agent_is_billed(project):
+    rows, _ = follow(project, "swe")
+    assert all(int(row["cost_microusd"]) for row in rows)
+
+
+def test_correct_answers_from_inspect_earn_bits(project):
+    rows, output = follow(project, "scored")
+    assert [int(row["bits_q32"]) / 2**32 for row in rows] == [5, 5, 0]
+    assert float(re.search(r"(\S+) bits per joule", output)[1]) > 0
+
+
+@pytest.mark.parametrize("batch", ["swe", "quiz"])
+@pytest.mark.parametrize("cause", ["provider_credit", "spend_max"])
+def test_task_with_refused_calls_fails(project, batch, cause):
+    (project.directory / "tasks.csv").write_text("".join(FILES["tasks.csv"].splitlines(True)[:2]))
+    script = commands(batch).replace("5USD", "0.00001USD" if cause == "spend_max" else "5USD")
+    with serving(Behavior(status=402)) as provider:
+        done = project.execute("bash", "-ec", script, environ=provider.environ("openai"))
+    assert done.returncode == 1, done.stderr
+    assert [(row["outcome"], row["cause"]) for row in export(project, batch)] == [("failed", cause)]
