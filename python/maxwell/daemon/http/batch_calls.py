@@ -1,33 +1,30 @@
 """Lists the model calls of all tasks of a batch.
 
-Every read goes through the handler that a client's own request would reach, so that grants and the
+Every read goes through the route that a client's own request would reach, so that grants and the
 routing in a cluster apply to it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
-from starlette.requests import Request
-from starlette.responses import StreamingResponse
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.api.models import API, Process
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
-from maxwell.daemon.http.responses import ClosingStreamingResponse
+from maxwell.daemon.http.internal_get import internal_get
 from maxwell.errors import MaxwellError
 from maxwell.grants.job_names import unqualified_name
 from maxwell.records.call_list import CallGap, ModelCall
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable
+    from collections.abc import AsyncGenerator
 
-    from starlette.responses import Response
+    from starlette.requests import Request
 
     from maxwell.records.task_results import Task
 
@@ -36,31 +33,25 @@ FOLLOW_TASKS_PER_S: Final = 5_000
 _encoder: Final = msgspec.json.Encoder()
 
 
-class JobReads(Protocol):
-    """The handlers from which a list of calls is built."""
-
-    async def process(self, request: Request) -> Response: ...
-    async def tasks(self, request: Request) -> Response: ...
-    async def logs(self, request: Request) -> Response: ...
-
-
 class BatchCalls:
     """Reads the calls of the batch that a request names."""
 
-    def __init__(self, request: Request, handlers: JobReads) -> None:
-        self._request, self._handlers = request, handlers
+    def __init__(self, request: Request) -> None:
+        self._request = request
         self._name: str = request.path_params["name"]
 
     async def status(self, name: str) -> Process | None:
         """Returns the status of a job or batch, or None if it is unavailable."""
         try:
-            body = b"".join([part async for part in self._get(self._handlers.process, name)])
+            body = b"".join([part async for part in self._get(name)])
             return msgspec.json.decode(body, type=Process)
         except (MaxwellError, msgspec.DecodeError):
             return None
 
-    async def lines(self, count: int, *, follow: bool) -> AsyncGenerator[bytes]:
+    async def lines(self, batch: Process, *, follow: bool) -> AsyncGenerator[bytes]:
         """Yields JSON lines, task by task. With `follow`, repeats until all tasks have ended."""
+        assert batch.batch, "BUG: not a batch"
+        count = batch.batch.count
         listed: set[int] = set()
         sent: dict[int, set[int]] = {}
         while True:
@@ -71,7 +62,7 @@ class BatchCalls:
                 is_running |= is_open
                 if task.index in listed or (is_open and task.result.outcome == "queued"):
                     continue
-                items = [item async for item in self._calls(task)]
+                items = [item async for item in self._calls(task, batch)]
                 if follow:
                     items = _unsent(items, sent.setdefault(task.index, set()), is_open=is_open)
                 if follow and not is_open:
@@ -91,26 +82,29 @@ class BatchCalls:
         """Yields the tasks that can be read; the caller counts them."""
         decoder = TaskDecoder()
         try:
-            async for part in self._get(self._handlers.tasks, self._name, "/tasks"):
+            async for part in self._get(self._name, "/tasks"):
                 for task in decoder.feed(part):
                     yield task
         except MaxwellError:
             return
 
-    async def _calls(self, task: Task) -> AsyncGenerator[ModelCall | CallGap]:
+    async def _calls(self, task: Task, batch: Process) -> AsyncGenerator[ModelCall | CallGap]:
         """Yields a task's calls from before the latest retry, then those of its latest job."""
         result, name = task.result, member_name(self._name, task.index)
         job, is_active = unqualified_name(name), result.outcome == "active"
         if not (result.attempts or is_active):
             return
         earlier, status = result.pids, await self.status(name)
-        if status is not None and earlier[-1:] == (status.pid,):
-            earlier = earlier[: -len(status.attempts.pids) - 1]
+        counted = 0  # The attempts of the latest job that the result includes.
+        if status is not None and status.node and status.node != batch.node:
+            counted = status.restarts + 1  # A result has no pids of other nodes.
+        elif status is not None and earlier[-1:] == (status.pid,):
+            earlier, counted = earlier[: -len(status.attempts.pids) - 1], status.restarts + 1
         elif not is_active:
             status = None  # Another job may have taken the name.
-        if len(result.pids) < result.attempts:
-            yield CallGap(f"{job}: its oldest attempts are not retained")
-        logs = [(self._name, f"task={task.index}&pid={pid}") for pid in earlier]
+        if len(earlier) + counted < result.attempts:
+            yield CallGap(f"{job}: some of its earlier attempts are not available")
+        logs = [(self._name, f"task={task.index}&pid={pid}") for pid in earlier if result.calls]
         for owner, query in logs + ([] if status is None else [(name, "all=1")]):
             async for item in self._decode(owner, f"stream={CALLS_STREAM}&{query}"):
                 is_gap = isinstance(item, CallGap)
@@ -119,7 +113,7 @@ class BatchCalls:
     async def _decode(self, name: str, query: str) -> AsyncGenerator[ModelCall | CallGap]:
         decoder = CallLogDecoder()
         try:
-            async for part in self._get(self._handlers.logs, name, "/logs", query):
+            async for part in self._get(name, "/logs", query):
                 for item in decoder.feed(part):
                     yield item
         except MaxwellError as error:
@@ -127,31 +121,8 @@ class BatchCalls:
         for call in decoder.finish():
             yield call
 
-    async def _get(
-        self,
-        handler: Callable[[Request], Awaitable[Response]],
-        name: str,
-        resource: str = "",
-        query: str = "",
-    ) -> AsyncGenerator[bytes]:
-        scope = {
-            **self._request.scope,
-            "path": f"{API}/processes/{name}{resource}",
-            "path_params": {"name": name},
-            "query_string": query.encode(),
-        }
-        response = await handler(Request(scope, _empty_body))
-        if not isinstance(response, StreamingResponse):
-            yield bytes(response.body)
-            return
-        assert isinstance(response, ClosingStreamingResponse), "BUG: a stream cannot be released"
-        async with aclosing(response.chunks()) as chunks:
-            async for chunk in chunks:
-                yield chunk
-
-
-async def _empty_body() -> dict[str, object]:
-    return {"type": "http.request"}
+    def _get(self, name: str, resource: str = "", query: str = "") -> AsyncGenerator[bytes]:
+        return internal_get(self._request.scope, f"{API}/processes/{name}{resource}", query)
 
 
 def _unsent(

@@ -14,25 +14,23 @@ from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterable
-
-    from maxwell.daemon.http.batch_calls import JobReads
+    from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
 
 _ROUTE: Final = next(route for route in ROUTES if route.name == "calls")
 _encoder: Final = msgspec.json.Encoder()
 
 
-async def calls_response(request: Request, handlers: JobReads) -> Response:
-    """Responds with JSON lines. `handlers` authorise and route the requests for logs."""
+async def calls_response(
+    request: Request, logs: Callable[[Request], Awaitable[Response]]
+) -> Response:
+    """Responds with JSON lines. `logs` is the handler that authorises and routes log requests."""
     follow = Query(_ROUTE, request.query_params).flag("follow")
-    batch = BatchCalls(request, handlers)
+    batch = BatchCalls(request)
     if (status := await batch.status(request.path_params["name"])) and status.batch:
-        return StreamingResponse(
-            batch.lines(status.batch.count, follow=follow), media_type=LINES_TYPE
-        )
+        return StreamingResponse(batch.lines(status, follow=follow), media_type=LINES_TYPE)
     path = request.scope["path"].removesuffix("/calls") + "/logs"
     query = f"stream={CALLS_STREAM}&all=1&follow={follow:d}".encode()
-    response = await handlers.logs(
+    response = await logs(
         Request({**request.scope, "path": path, "query_string": query}, request.receive)
     )
     assert isinstance(response, StreamingResponse), "BUG: logs are streamed, and errors raised"

@@ -13,7 +13,7 @@ from maxwell.api.models import Error
 from maxwell.errors import InternalError, MaxwellError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Callable
 
     from starlette.types import Receive, Scope, Send
 
@@ -67,17 +67,7 @@ class ClosingStreamingResponse(StreamingResponse):
         self, content: AsyncIterator[bytes], media_type: str, release: Callable[[], None]
     ) -> None:
         super().__init__(content, media_type=media_type)
-        self._content, self._release = content, release
-
-    async def chunks(self) -> AsyncGenerator[bytes]:
-        """Yields the content to a reader in this process, instead of sending it."""
-        try:
-            async for chunk in self._content:
-                yield chunk
-        finally:
-            self._release()
-            if (close := getattr(self._content, "aclose", None)) is not None:
-                await close()
+        self._release = release
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
