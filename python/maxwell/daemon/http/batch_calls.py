@@ -62,7 +62,7 @@ class BatchCalls:
                 is_running |= is_open
                 if task.index in listed or (is_open and task.result.outcome == "queued"):
                     continue
-                items = [item async for item in self._calls(task, batch)]
+                items = [item async for item in self._calls(task)]
                 if follow:
                     items = _unsent(items, sent.setdefault(task.index, set()), is_open=is_open)
                 if follow and not is_open:
@@ -88,7 +88,7 @@ class BatchCalls:
         except MaxwellError:
             return
 
-    async def _calls(self, task: Task, batch: Process) -> AsyncGenerator[ModelCall | CallGap]:
+    async def _calls(self, task: Task) -> AsyncGenerator[ModelCall | CallGap]:
         """Yields a task's calls from before the latest retry, then those of its latest job."""
         result, name = task.result, member_name(self._name, task.index)
         job, is_active = unqualified_name(name), result.outcome == "active"
@@ -96,9 +96,7 @@ class BatchCalls:
             return
         earlier, status = result.pids, await self.status(name)
         counted = 0  # The attempts of the latest job that the result includes.
-        if status is not None and status.node and status.node != batch.node:
-            counted = status.restarts + 1  # A result has no pids of other nodes.
-        elif status is not None and earlier[-1:] == (status.pid,):
+        if status is not None and earlier[-1:] == (status.pid,):
             earlier, counted = earlier[: -len(status.attempts.pids) - 1], status.restarts + 1
         elif not is_active:
             status = None  # Another job may have taken the name.

@@ -17,6 +17,7 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.config.batches import member_name
 from maxwell.config.umask import umask_hint
 from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
@@ -206,12 +207,20 @@ class Handlers:
 
     async def _open_task_logs(self, batch: str, query: LogQuery) -> LocalLogs:
         """Opens an exited attempt of a batch's task, whose name may now be that of a retry."""
-        page = await self._engine.request(GetTasks(batch, query.task - 1, count_max=1), TaskPage)
-        is_member = any(query.pid in task.result.pids for task in page.tasks)
-        if not (is_member and log_path(self._logs / CALLS_STREAM, query.pid).exists()):
-            raise NodeError(f"no calls are retained of the attempt {query.pid}", code="MX2002")
         listing = await self._engine.request(messages.GetProcess(batch), messages.ProcessList)
-        found = replace(listing.processes[0], pid=query.pid)
+        status = self._for_client(listing.processes[0])
+        name, found = member_name(status.name, query.task), None
+        if not status.node and log_path(self._logs / CALLS_STREAM, query.pid).exists():
+            wanted_task = GetTasks(batch, query.task - 1, count_max=1)
+            page = await self._engine.request(wanted_task, TaskPage)
+            if any(query.pid in task.result.pids for task in page.tasks):
+                found = replace(status, pid=query.pid)
+        if found is None:  # In a cluster, a task's pid may be that of another node.
+            wanted = messages.ListProcesses(all=True, prefix=name, batches=False)
+            jobs = (await self._engine.request(wanted, messages.ProcessList)).processes
+            found = next((job for job in jobs if (job.name, job.pid) == (name, query.pid)), None)
+        if found is None:
+            raise NodeError(f"the attempt with pid {query.pid} is not available", code="MX2002")
         query.follow = False
         return LocalLogs(self._engine, ProcessWatch(found), self._logs, query, self._throttle)
 
