@@ -84,3 +84,15 @@ def test_task_with_refused_calls_fails(project, batch, cause):
         done = project.execute("bash", "-ec", script, environ=provider.environ("openai"))
     assert done.returncode == 1, done.stderr
     assert [(row["outcome"], row["cause"]) for row in export(project, batch)] == [("failed", cause)]
+
+
+def test_failed_task_is_retried_as_the_guide_says(project):
+    (project.directory / "tasks.csv").write_text("".join(FILES["tasks.csv"].splitlines(True)[:2]))
+    with serving(Behavior(status=401)) as provider:
+        project.execute("bash", "-ec", commands("swe"), environ=provider.environ("openai"))
+    wait, rest = re.search(r"```sh\n(maxwell wait .*?)\n(.*?)```", GUIDE, re.DOTALL).groups()
+    assert project.execute("bash", "-c", wait).returncode == 1
+    done = project.execute(*SCRIPTED, "bash", "-ec", rest)
+    assert done.returncode == 0, done.stderr
+    (row,) = csv.DictReader((project.directory / "results.csv").read_text().splitlines())
+    assert (row["outcome"], row["attempts"]) == ("succeeded", "2")
