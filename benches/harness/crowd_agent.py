@@ -142,6 +142,8 @@ def main() -> None:
         fcntl.flock(barrier, fcntl.LOCK_SH)
     for turn in itertools.count() if plan["repeat"] else [0]:
         converse(ask, plan, name, steps, f"{name} {turn}")
+    with Path("done").open("a") as journal:
+        journal.write(f"{index}\n")
 
 
 if __name__ == "__main__":

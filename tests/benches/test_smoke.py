@@ -20,6 +20,7 @@ EXTENDED = {
     "agents",
     "batch",
     "cluster",
+    "evaluation",
     "metering",
     "multicore",
     "node",
@@ -52,7 +53,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
-    names += ["rate_limits", "scientist_vs_leech"]
+    names += ["evaluation", "rate_limits", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "verifier_page", "wakeup"]
     assert [path.stem for path in BENCHES] == sorted(names)
