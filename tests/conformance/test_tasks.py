@@ -17,7 +17,7 @@ from conformance.job import toml_table
 from conformance.steps import one_cent_call
 from conformance.test_options import PROBE_MODULE
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
-from maxwell.api.models import NewGrant
+from maxwell.api.models import NewGrant, Submission
 from maxwell.client import requests
 from maxwell.client.retry import retry_submission
 from maxwell.errors import ConfigError, MaxwellError
@@ -179,6 +179,23 @@ def test_retry_stays_within_its_grant(daemon, provider, work):
     assert on(daemon, "submit", *flags, *agent(), cwd=work, environ=keys).code != 0
     done = on(daemon, "retry", "granted", "--wait", "--total-spend-max=1USD", environ=keys)
     assert 15_000 < provider.invoice.total_microusd <= 25_000, done.err
+
+
+def test_tenant_cannot_read_the_environment_of_the_owners_batch(daemon, work):
+    tenant = Tenant.issue(daemon)
+    with maxwell.connect_sync(daemon.state, grant=tenant.grant) as node:
+        node.submit(["false"], name="owners", count=1, cwd=work, env={"NOTE": "private"}).wait()
+    with tenant.connect() as node, pytest.raises(ConfigError, match="not permitted"):
+        node.ask(requests.retry_submission("owners"))
+
+
+def test_tenant_cannot_take_over_the_directories_of_the_owners_batch(daemon, work):
+    tenant = Tenant.issue(daemon)
+    with maxwell.connect_sync(daemon.state, grant=tenant.grant) as node:
+        node.submit(["false"], name="folders", tasks=["a"], cwd=work / "{task}").wait()
+    process = {"name": "folders", "command": ["true"], "vm": True, "count": 1, "parallel": 1}
+    with tenant.connect() as node, pytest.raises(ConfigError, match="cannot have placeholders"):
+        node.ask(requests.submit(Submission(process=process, folder=str(work), is_retry=True)))
 
 
 def test_concurrent_retries_run_each_task_once(daemon, work):

@@ -10,9 +10,13 @@ from msgspec.structs import replace
 from conformance.deployment import deploy
 from conformance.steps import one_cent_call
 from maxwell import connect_sync
+from maxwell.api.models import NewGrant, Submission
 from maxwell.client import requests
+from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.errors import ConfigError, NodeError
+from maxwell.grants.token import Terms, narrow
 from maxwell.records.task_results import TaskList
+from support.program import await_true
 from support.provider import serving
 
 AGENT = """
@@ -24,6 +28,35 @@ for _ in range(2):
         dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
     )).read()
 print(os.environ["MAXWELL_TASK_N"], file=open("done", "a"))
+"""
+TOLERANT_AGENT = """
+import contextlib, os, sys, urllib.request
+
+is_first = not os.path.exists("restarted")
+open("restarted", "w")
+for body in sys.argv[1 if is_first else 2].splitlines():
+    with contextlib.suppress(OSError):
+        urllib.request.urlopen(urllib.request.Request(
+            os.environ["OPENAI_BASE_URL"] + "/chat/completions", body.encode(),
+            dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
+        )).read()
+sys.exit(is_first and bool(sys.argv[2]))
+"""
+OVERLAPPING_AGENT = """
+import contextlib, os, sys, threading, urllib.request
+
+def call(body):
+    with contextlib.suppress(OSError):
+        urllib.request.urlopen(urllib.request.Request(
+            os.environ["OPENAI_BASE_URL"] + "/chat/completions", body.encode(),
+            dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
+        )).read()
+
+threading.Thread(target=call, args=[sys.argv[1]]).start()
+while not os.path.exists("held"):
+    threading.Event().wait(0.01)
+call(sys.argv[2])
+open("refused", "w")
 """
 
 
@@ -141,3 +174,85 @@ def test_running_batch_cannot_be_retried(daemon):
         with pytest.raises(NodeError, match="still running"):
             retry(node, batch.name)
         batch.kill()
+
+
+def call(model=None, **behavior):
+    body = one_cent_call(**behavior)[-1]
+    return json.dumps(body | {"model": model or body["model"]})
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "cause"),
+    [
+        ([call(status=402), call()], [], ""),
+        ([call(status=402), call("unpriced")], [], "provider_credit"),
+        ([call(), call("gpt-4o-mini")], [call(status=402)], "provider_credit"),
+        ([call(), call("gpt-4o-mini", status=402)], [call()], ""),
+    ],
+    ids=["recovers", "then refused", "restart is blocked", "restart recovers"],
+)
+def test_task_is_blocked_until_a_later_call_is_served(
+    daemon, provider, tmp_path, first, second, cause
+):
+    command = [sys.executable, "-IS", "-c", TOLERANT_AGENT, "\n".join(first), "\n".join(second)]
+    terms = {"tasks": numbers(1), "cwd": tmp_path, "env": provider.environ("openai")}
+    with connect_sync(daemon.state) as node:
+        batch = node.submit(command, spend_max="1USD", restart="on-failure", **terms)
+        batch.wait()
+        assert [task.result.cause for task in batch.tasks()] == [cause]
+
+
+def test_earlier_call_that_ends_later_does_not_unblock_a_task(daemon, provider, tmp_path):
+    command = [sys.executable, "-IS", "-c", OVERLAPPING_AGENT, call(hold=True), call(status=402)]
+    terms = {"tasks": numbers(1), "cwd": tmp_path, "env": provider.environ("openai")}
+    with connect_sync(daemon.state) as node:
+        batch = node.submit(command, spend_max="1USD", **terms)
+        await_true("the first call is held", lambda: provider.invoice.total_microusd)
+        (tmp_path / "held").touch()
+        await_true("the second call is refused", (tmp_path / "refused").exists)
+        provider.release.set()
+        batch.wait()
+        assert [task.result.cause for task in batch.tasks()] == ["provider_credit"]
+
+
+def test_sub_grant_cannot_retry_the_batch_of_its_parent(daemon, tmp_path):
+    with connect_sync(daemon.state) as node:
+        token = node.make_grant(NewGrant(energy="1kJ")).token
+    with connect_sync(daemon.state, grant=token) as node:
+        node.submit(["false"], name="parents", tasks=numbers(1), cwd=tmp_path).wait()
+        work = node.ask(requests.retry_submission("parents"))
+    child = narrow(token, Terms(energy_uj=100_000_000))
+    with (
+        connect_sync(daemon.state, grant=child) as node,
+        pytest.raises(NodeError, match="not found"),
+    ):
+        node.send(work)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("PGPASSWORD", "hidden"),
+        ("SSHPASS", "hidden"),
+        ("MYSQL_PWD", "hidden"),
+        ("npm_config__authToken", "hidden"),
+        ("SLACK_WEBHOOK_URL", "https://example.org/hidden"),
+        ("STORAGE", "AccountName=a;AccountKey=hidden"),
+        ("REMOTE", "https://hidden@example.org/repository"),
+        ("SIGNER", "-----BEGIN PRIVATE KEY-----\nhidden"),
+    ],
+)
+def test_secret_is_not_kept_for_a_retry(name, value):
+    plain = {"PWD": "/", "MAX_TOKENS": "9", "TOKENIZERS_PARALLELISM": "false", "BYPASS": "1"}
+    kept = json.loads(retry_submission(Submission(process={"env": plain | {name: value}}), None))
+    assert (kept["withheld_env"], kept["process"]["env"]) == ([name], plain)
+
+
+def test_values_cannot_grow_a_job_without_bound(daemon, tmp_path):
+    tasks = TaskList(["n"], [["x" * 100_000], [""]])
+    with connect_sync(daemon.state) as node:
+        batch = node.submit(["true", "{n}" * 200], tasks=tasks, cwd=tmp_path)
+        batch.wait()
+        first, second = (task.result for task in batch.tasks())
+    assert "its placeholders expand to more than" in first.reason
+    assert second.outcome == "succeeded"

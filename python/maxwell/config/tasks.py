@@ -24,6 +24,8 @@ COLUMN_LENGTH_MAX: Final = 128
 VALUE_BYTES_MAX: Final = 120 << 10
 """Linux limits an argument or a variable to 128 KiB."""
 ROW_BYTES_MAX: Final = 512 << 10
+FILLED_LENGTH_MAX: Final = 2 << 20
+"""The number of characters that values may add to a job's arguments, or to its variables."""
 LIST_BYTES_MAX: Final = 64 << 20
 """The size limit of a list as JSON."""
 
@@ -46,9 +48,20 @@ class TaskTemplate(msgspec.Struct, frozen=True):
 
         >>> TaskTemplate(["a", "b"]).fill(["{a}{b} {c}"], ["{b}", "x"])
         ['{b}x {c}']
+
+        Raises:
+            ConfigError: MX1006 if the values add more than `FILLED_LENGTH_MAX` characters.
         """
-        values = dict(zip(self.columns, row, strict=True))
-        return [_PLACEHOLDER.sub(lambda found: values.get(found[1], found[0]), t) for t in texts]
+        values, length = dict(zip(self.columns, row, strict=True)), 0
+
+        def value_of(found: re.Match[str]) -> str:
+            nonlocal length
+            if (length := length + len(values.get(found[1], ""))) > FILLED_LENGTH_MAX:
+                limit = f"{FILLED_LENGTH_MAX >> 20} MiB"
+                raise _invalid("task", f"its placeholders expand to more than {limit}")
+            return values.get(found[1], found[0])
+
+        return [_PLACEHOLDER.sub(value_of, text) for text in texts]
 
     def is_in(self, text: str) -> bool:
         """Returns whether a text has a placeholder."""
@@ -57,7 +70,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     def environment(self, env: Mapping[str, str], row: Sequence[str]) -> dict[str, str]:
         """Returns a job's variables, which include its values."""
         result = {k: v for k, v in env.items() if not k.startswith(VARIABLE_PREFIX)}
-        names = [name for name in result if self.variables is None or name in self.variables]
+        names = list(result if self.variables is None else result.keys() & self.variables)
         result.update(zip(names, self.fill((result[name] for name in names), row), strict=True))
         return result | dict(zip(map(variable_name, self.columns), row, strict=True))
 
@@ -65,7 +78,8 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         """Returns the job of a row, and creates its working directory.
 
         Raises:
-            ConfigError: MX1015 if that fails, or a link leads out of the batch's directory.
+            ConfigError: MX1015 if that fails, or a link leads out of the batch's directory;
+                MX1006 as for `fill`.
         """
         # A tenant's `env` is that of a host process.
         key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.records.model_bill import Bill, ModelBill
+from maxwell.records.model_bill import Bill, ModelBill, total, with_blocker
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,10 +24,10 @@ class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def plus(self, local_uj: int, models: Sequence[ModelBill]) -> JobUsage:
         """Returns a copy with the model calls in `models` and other charges of `local_uj` added."""
-        return JobUsage(
-            self.used_uj + local_uj + sum(model.energy_uj for model in models),
-            tuple(Bill((*self.models, *models)).models()) if models else self.models,
-        )
+        merged = self.models
+        if models:  # The later attempt decides the blocker, whichever models it has called.
+            merged = with_blocker(Bill((*merged, *models)).models(), total(models).blocker)
+        return JobUsage(self.used_uj + local_uj + sum(model.energy_uj for model in models), merged)
 
 
 NO_USAGE: Final = JobUsage()

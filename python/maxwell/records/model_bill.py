@@ -203,7 +203,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         recomputed_tokens: input whose prompt cache was lost while a call waited.
         recomputed_microusd: the part of `cost_microusd` that this added.
         error: the latest error that a client received; of a provider's, the status and code.
-        blocker: the `Blocker` that stopped the job's latest call, if any.
+        blocker: the `Blocker` that stopped a call, unless a later one has been forwarded.
         estimated: number of cancelled calls, whose output tokens are an estimate.
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
@@ -337,6 +337,14 @@ class Bill:
     def models(self) -> list[ModelBill]:
         """Returns a bill for each model."""
         return list(self._models.values())
+
+
+def with_blocker(models: Iterable[ModelBill], blocker: str) -> tuple[ModelBill, ...]:
+    """Sets a job's `Blocker` in each of its bills, so that their order does not matter."""
+    return tuple(
+        model if model.blocker == blocker else msgspec.structs.replace(model, blocker=blocker)
+        for model in models
+    )
 
 
 def total(models: Iterable[ModelBill]) -> ModelBill:

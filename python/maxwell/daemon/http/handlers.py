@@ -203,6 +203,7 @@ class Handlers:
         kept = await self._engine.request(GetRetrySubmission(_name(request)), messages.Text)
         submission = msgspec.json.decode(kept.text, type=api.Submission)
         submission.process = (submission.process or {}) | {"name": unqualified_name(_name(request))}
+        check_submission(submission)  # The node's owner may have submitted it with the grant.
         return json_response(submission)
 
     async def _open_task_logs(self, batch: str, query: LogQuery) -> LocalLogs:

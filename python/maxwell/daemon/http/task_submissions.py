@@ -17,11 +17,13 @@ if TYPE_CHECKING:
     from maxwell.api.models import Submission
 
 _SECRET_NAME: Final = re.compile(
-    r"(?i)(?:^|_)(?:(?:api)?keys?|token|secrets?|pass(?:word|wd|phrase)?|credentials?|auth|grant"
-    r"|cookie|pat|headers|dsn)(?:_|$)"
+    r"(?i)(?:(?:^|_)(?:keys?|(?:ssh)?pass|auth|grant|cookie|pat|headers|dsn|webhook)"
+    r"|_pwd|apikeys?|token|secrets?|pass(?:word|wd|phrase)|credentials?)(?:_|$)"
 )
-_SECRET_VALUE: Final = re.compile(r"://[^/\s]*:[^/\s]*@|^sk-")
-"""Matches a URL with a password, and most providers' keys."""
+_SECRET_VALUE: Final = re.compile(
+    r"://[^/\s]*@|^sk-|PRIVATE KEY-----|(?i:(?:password|accountkey|accesskey)=)"
+)
+"""Matches a URL or a connection string with credentials, and most providers' and private keys."""
 _COLUMN: Final = re.compile(r"\{([\w .-]+)\}")
 
 

@@ -148,6 +148,10 @@ class BatchTasks:
         record = self.retryable(batch)
         if not config.is_template or config.count != record.count:
             raise ConfigError(f"count: a retry must keep it at {record.count:,}", code="MX1009")
+        if record.tasks and record.tasks.folder and (config.is_tenant or config.directory_id):
+            raise ConfigError(
+                "tasks: a working directory that is copied cannot have placeholders", code="MX1009"
+            )
         assert record.cursor is not None
         limit, spent = config.total_spend_max_microusd, record.cursor.total_spent_microusd
         if limit is not None and not total_has_room(config, record.cursor.for_retry(), spent):

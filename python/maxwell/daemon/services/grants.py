@@ -278,6 +278,8 @@ class GrantManager:
         )
         match operation:
             case messages.Submit():
+                if operation.is_retry:  # A grant and its sub-grants share their names.
+                    self._resolve_name(holder, operation.processes[0].name, find)
                 return execute(request.number, self.bind_submission(operation, request.grant))
             case messages.ListProcesses():
                 found = execute(request.number, operation)

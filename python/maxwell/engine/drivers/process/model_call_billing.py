@@ -24,7 +24,7 @@ from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total
+from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total, with_blocker
 from maxwell.records.overruns import overrun_text
 from maxwell.units import NS_PER_S
 
@@ -137,6 +137,8 @@ class ModelCalls(PurseOwner):
         self.hold: Final = CallHold(entry, self._announce_hold)
         self._monitor = CallMonitor(entry, self._publish_warning)
         self._in_flight: dict[int, CallStep] = {}
+        self._blocker = ""
+        self._sent_before_blocker: set[int] = set()
         self._retries = FutileRetries()
         self._stop_at_ns: int | None = None
         self._is_expected = (
@@ -317,11 +319,8 @@ class ModelCalls(PurseOwner):
         else:
             if reserved := self._in_flight.pop(step.number, None):
                 is_refund = fits(step.amount, msgspec.structs.astuple(reserved.amount))
-            entry.models = tuple(self.gateway.bill())
-            if blocker := self._blocker_of(step):
-                entry.models = tuple(
-                    msgspec.structs.replace(m, blocker=blocker) for m in entry.models
-                )
+            self._update_blocker(step)
+            entry.models = with_blocker(self.gateway.bill(), self._blocker)
             entry.requests = sum(model.calls for model in entry.models)
         if step.overrun != NOTHING:
             self.dollars.record_overrun(step.overrun.cost_microusd)
@@ -342,10 +341,15 @@ class ModelCalls(PurseOwner):
                 entry, is_reservation=step.step == "reserved", is_refund=is_refund
             )
 
-    def _blocker_of(self, step: CallStep) -> str:
+    def _update_blocker(self, step: CallStep) -> None:
+        """Keeps a blocker until the provider answers a call that was sent after it."""
+        blocker = step.call.blocker
         if step.step == "refused" and step.number and not step.purse:
-            return self.dollars.blocker(step.amount.cost_microusd)
-        return step.call.blocker
+            blocker = self.dollars.blocker(step.amount.cost_microusd)
+        if blocker:
+            self._blocker, self._sent_before_blocker = blocker, set(self._in_flight)
+        elif step.step == "settled" and step.number not in self._sent_before_blocker:
+            self._blocker = ""
 
     def _check_limits(self, call: CallRecord) -> None:
         config = self._entry.config
