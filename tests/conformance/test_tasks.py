@@ -74,7 +74,7 @@ def agent(**behavior):
 
 def test_total_stops_a_batch_and_a_retry_finishes_it(daemon, provider, work, isolation):
     name, keys = f"total{''.join(isolation)}", provider.environ("openai")
-    flags = (*isolation, "--name", name, "--total-spend-max=0.015USD")
+    flags = (*isolation, "--name", name, "--total-spend-max=0.019USD")
     done = on(daemon, "submit", *flags, *agent(), cwd=work, environ=keys)
     assert done.code != 0
     assert results(daemon, name) == ["succeeded", "cancelled", "cancelled"], done.err
@@ -175,7 +175,7 @@ def test_retry_stays_within_its_grant(daemon, provider, work):
     with maxwell.connect_sync(daemon.state) as node:
         token = node.make_grant(NewGrant(energy="100kJ", spend_max="0.025USD")).token
     keys = provider.environ("openai") | {"MAXWELL_GRANT": token}
-    flags = ("--name=granted", "--total-spend-max=0.015USD")
+    flags = ("--name=granted", "--total-spend-max=0.019USD")
     assert on(daemon, "submit", *flags, *agent(), cwd=work, environ=keys).code != 0
     done = on(daemon, "retry", "granted", "--wait", "--total-spend-max=1USD", environ=keys)
     assert 15_000 < provider.invoice.total_microusd <= 25_000, done.err

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from conformance.deployment import deploy
-from conformance.steps import one_cent_call
+from conformance.steps import chat, one_cent_call, prompt
 from maxwell import connect_sync
 from maxwell.api.models import NewGrant, Submission
 from maxwell.client import requests
@@ -162,6 +162,7 @@ def test_retry_runs_only_failed_and_cancelled_tasks(daemon, tmp_path):
         batch = node.submit(["sh", "-c", script, "{n}"], **terms)
         status = batch.wait()
         assert (status.cause, status.batch.failures) == ("failures_max", {"exit code 1": 3})
+        assert batch.returncode == 1
         (tmp_path / "fixed").touch()
         assert retry(node, batch.name).wait().exit_code == 0
         assert [task.result.attempts for task in batch.tasks()] == [1, 2, 1, 2, 2, 1]
@@ -256,3 +257,34 @@ def test_values_cannot_grow_a_job_without_bound(daemon, tmp_path):
         first, second = (task.result for task in batch.tasks())
     assert "its placeholders expand to more than" in first.reason
     assert second.outcome == "succeeded"
+
+
+def test_task_whose_reply_the_total_cut_short_is_retried(daemon, provider, tmp_path):
+    env, body = provider.environ("openai"), chat(prompt(output_tokens=900))[-1]
+    command = [sys.executable, "-IS", "-c", AGENT, json.dumps(body)]
+    with connect_sync(daemon.state) as node:
+        terms = {"tasks": numbers(1), "total_spend_max": "0.015USD", "cwd": tmp_path, "env": env}
+        batch = node.submit(command, **terms)
+        assert batch.wait().exit_code == 1
+        (task,) = batch.tasks()
+        assert (task.result.exit_code, task.result.cause) == (0, "spend_max")
+        assert retry(node, batch.name, env, total_spend_max="1USD").wait().exit_code == 0
+
+
+def test_task_that_exceeds_the_total_leaves_it_to_the_others(daemon, provider, tmp_path):
+    calls = [chat(prompt(25_000), max_tokens=10), one_cent_call(), one_cent_call()]
+    tasks = TaskList(["n", "body"], [["0", json.dumps(call[-1])] for call in calls])
+    with connect_sync(daemon.state) as node:
+        terms = {"total_spend_max": "0.05USD", "cwd": tmp_path, "env": provider.environ("openai")}
+        batch = node.submit([*agent()[:-1], "{body}"], tasks=tasks, parallel=1, **terms)
+        batch.wait()
+        assert outcomes(batch) == ["failed", "succeeded", "succeeded"]
+
+
+def test_job_does_not_displace_the_results_of_a_finished_batch(daemon):
+    with connect_sync(daemon.state) as node:
+        node.submit(["true"], name="trial-2", tasks=numbers(1)).wait()
+        batch = node.submit(["false"], name="trial", tasks=numbers(2))
+        batch.wait()
+        assert outcomes(batch) == ["failed", "failed"]
+        assert outcomes(node.process("trial-2")) == ["succeeded"]

@@ -37,13 +37,13 @@ def test_estimate_stops_at_the_total():
 
 
 def test_hint_names_the_total_when_nothing_was_cancelled():
-    failures = {"the batch's --total-spend-max is spent": 1}
+    failures = {"the batch's --total-spend-max does not cover a call": 1}
     status = batch(
         990_000, succeeded=99, failed=1, failures=failures, total_spend_max_microusd=10**6
     )
     assert not retry_hint(status)
     assert retry_hint(replace(status, outcome="finished")) == (
-        "1 task did not succeed (the batch's --total-spend-max is spent); "
+        "1 task did not succeed (the batch's --total-spend-max does not cover a call); "
         "to continue, run `maxwell retry eval --total-spend-max 1.02USD`"
     )
 

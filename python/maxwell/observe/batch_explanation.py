@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.batches import member_name
 from maxwell.observe.number_format import bits, joules, seconds, significant
 from maxwell.observe.rate_limit_format import delay_cause
 from maxwell.records.model_bill import total
@@ -45,17 +46,23 @@ def detail_lines(batch: Process) -> list[str]:
     if progress.cancelled:
         lines.append(f"{progress.cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")
     if progress.total_spend_max_microusd is not None:
-        lines.append(f"spent {_spending(batch)}")
+        assumed = total(batch.models).unconfirmed_microusd
+        part = f", including {format_cost(assumed)} assumed for unconfirmed calls"
+        lines.append(f"spent {_spending(batch)}{part if assumed else ''}")
     if progress.succeeded:
         parts = [format_cost(_spent_microusd(batch) // progress.succeeded)] if batch.models else []
         parts.append(joules(_energy_uj(batch) // progress.succeeded))
-        lines.append(f"per successful task: {' and '.join(parts)}")
+        suffix = ", with the models' estimated energy" if batch.models else ""
+        lines.append(f"per successful task: {' and '.join(parts)}{suffix}")
     if batch.bits_q32 and (energy_uj := _energy_uj(batch)):
         rate = significant(batch.bits_q32 / 2**32 / (energy_uj / 1e6))
-        lines.append(f"verified {bits(batch.bits_q32)}, or {rate} bits per joule")
+        lines.append(f"verified {bits(batch.bits_q32)} bits, or {rate} bits per joule")
     for kind, delay_ns in sorted(progress.delays_ns.items(), key=lambda item: -item[1]):
         cause = delay_cause("" if kind == "funds" else kind)
         lines.append(f"time lost to {cause}: {seconds(delay_ns / NS_PER_S)}, summed over calls")
+    if progress.failed_indexes:
+        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+        lines.append(f"for the first failure, see `maxwell why {job}` and `maxwell logs {job}`")
     return lines
 
 
@@ -107,7 +114,8 @@ def _next_total_microusd(batch: Process) -> int:
     wanted = 2 * max(limit, spent)
     if progress.succeeded:
         left = progress.count - progress.succeeded
-        wanted = max(limit, spent) + spent * left * 5 // (4 * progress.succeeded)
+        confirmed = spent - total(batch.models).unconfirmed_microusd
+        wanted = max(limit, spent) + confirmed * left * 5 // (4 * progress.succeeded)
     return (wanted // _CENT_MICROUSD + 1) * _CENT_MICROUSD
 
 

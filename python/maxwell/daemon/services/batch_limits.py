@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_count
 
 if TYPE_CHECKING:
@@ -15,20 +16,28 @@ if TYPE_CHECKING:
 
 _BLOCKING_CAUSES: Final = frozenset({"spend_max", "budget_exhausted", "provider_credit"})
 TOTAL_WAIT: Final = "leaving the rest of --total-spend-max to the jobs that are running"
+COST_WAIT: Final = (
+    "starting further jobs as tasks finish and show their cost; a lower --spend-max starts more"
+)
 _ASSUMED_COST_MICROUSD: Final = 1_000_000
 """What a task may cost before any has ended: about twice the mean of recorded SWE-bench runs."""
 _RUNNING_FACTOR: Final = 3
 """The mean costs kept for a running task. Long tasks accumulate among those that are running."""
 _FIRST_JOBS_MIN: Final = 2
 _FAILURES_PER_JOB: Final = 8
+_OVERSIZED_TASKS_MAX: Final = 3
+"""How many tasks in a row may exceed a total of which most is left, before the batch ends."""
 
 
 def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
     """Estimates what a task costs, and so what a running one may still need.
 
     The first tasks to end are the cheap ones, so what the others have spent counts as well.
+    Unconfirmed costs do not, because they are whole reservations.
     """
-    return spent_microusd // max(1, cursor.paying_tasks)
+    return max(0, spent_microusd - total(cursor.models).unconfirmed_microusd) // max(
+        1, cursor.paying_tasks
+    )
 
 
 def total_has_room(config: ProcessConfig, cursor: BatchCursor, spent_microusd: int) -> bool:
@@ -38,6 +47,12 @@ def total_has_room(config: ProcessConfig, cursor: BatchCursor, spent_microusd: i
     left, active = limit - spent_microusd, len(cursor.active)
     needed = expected_cost_microusd(cursor, spent_microusd) * (1 + _RUNNING_FACTOR * active)
     return needed <= left and left > 0 and active < _trusted_jobs(config, cursor, left)
+
+
+def total_wait(config: ProcessConfig, cursor: BatchCursor, spent_microusd: int) -> str:
+    """Explains why the next job waits although the total is not spent."""
+    left = (config.total_spend_max_microusd or 0) - spent_microusd
+    return TOTAL_WAIT if len(cursor.active) < _trusted_jobs(config, cursor, left) else COST_WAIT
 
 
 def _trusted_jobs(config: ProcessConfig, cursor: BatchCursor, left_microusd: int) -> int:
@@ -66,17 +81,22 @@ def total_exhausted(
 
 
 def after_failure(
-    config: ProcessConfig, cursor: BatchCursor, result: TaskResult, *, is_blocked: bool
+    config: ProcessConfig, cursor: BatchCursor, result: TaskResult, blocker: str
 ) -> Cancellation | None:
     """Returns why a failed job ends its batch, if it does.
 
-    `is_blocked` says whether the job's last model call failed for a reason that all jobs share.
+    `blocker` is the reason, shared by all jobs, for which the job's last model call failed.
     """
-    if is_blocked:
-        outcome = "bankrupt" if result.cause in _BLOCKING_CAUSES else "trapped"
+    is_oversized = (
+        blocker == "total"
+        and cursor.failures_in_row < _OVERSIZED_TASKS_MAX
+        and 2 * total(cursor.models).cost_microusd < (config.total_spend_max_microusd or 0)
+    )
+    if blocker and not is_oversized:
+        outcome = "bankrupt" if result.cause in _BLOCKING_CAUSES else "finished"
         return Cancellation(outcome, result.reason, cast("Cause", result.cause))
     if config.failures_max and cursor.failures_in_row >= config.failures_max:
         count = format_count(cursor.failures_in_row, "job")
         reason = f"{count} failed in a row; the last: {result.reason}"
-        return Cancellation("trapped", reason, "failures_max")
+        return Cancellation("finished", reason, "failures_max")
     return None

@@ -93,9 +93,7 @@ class BatchTasks:
         """Stores and returns the result of a task whose job will not restart."""
         name = template.config.name
         before = self._store.result(name, index)
-        result = task_result(
-            exited, before, heeds_blockers=template.heeds_blockers, problem=problem
-        )
+        result = task_result(template, exited, before, problem)
         if self._own_record(template):
             self._store.set_result(name, index, result)
         return result

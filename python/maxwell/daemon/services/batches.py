@@ -18,10 +18,12 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.batches import is_member_name, member_name, split_member_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.services.batch_limits import (
+    COST_WAIT,
     TOTAL_WAIT,
     after_failure,
     total_exhausted,
     total_has_room,
+    total_wait,
 )
 from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
@@ -472,11 +474,11 @@ class BatchManager:
         name, active = batch.config.name, len(batch.cursor.active)
         spent = self._totals.spent_microusd(name)
         if not total_has_room(batch.config, batch.cursor, spent):
-            batch.credit_wait = TOTAL_WAIT if spent else ""
+            batch.credit_wait = total_wait(batch.config, batch.cursor, spent)
             if not active:
                 self.cancel(name, total_exhausted(batch.config, batch.cursor, spent))
             return False
-        if batch.credit_wait == TOTAL_WAIT:
+        if batch.credit_wait in {TOTAL_WAIT, COST_WAIT}:
             batch.credit_wait = ""
         if self._is_paced(batch.config) and not self._has_room(name, active):
             batch.credit_wait = ""
@@ -497,7 +499,9 @@ class BatchManager:
             self._end_job(batch, index, None, error.message)
             self._save(batch)
             return self.is_active(name)
-        self.forget(config.name)
+        namesake = self.finished.get(config.name)
+        if not (namesake and namesake.batch and namesake.batch.columns):
+            self.forget(config.name)  # A task list's results are worth more than the job's name.
         entry = engine.add(replace(config, start_after_ns=0), batch.admitted)
         entry.folder = batch.template.folder
         self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
@@ -536,8 +540,8 @@ class BatchManager:
         result, cursor = self.tasks.end_job(batch.template, index, exited, problem), batch.cursor
         cursor.finish(index, exited, result)
         if result.outcome == "failed" and batch.has_queued:
-            is_blocked = batch.template.heeds_blockers and bool(blocker_of(exited))
-            cursor.cancellation = after_failure(batch.config, cursor, result, is_blocked=is_blocked)
+            blocker = blocker_of(exited) if batch.template.heeds_blockers else ""
+            cursor.cancellation = after_failure(batch.config, cursor, result, blocker)
 
     def recover(self, resumed: set[str], lost: dict[str, api.Process]) -> None:
         """Accounts for the attempts `lost` in a crash, and fails jobs that are not `resumed`."""

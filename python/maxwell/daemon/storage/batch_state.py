@@ -120,10 +120,11 @@ class BatchCursor(msgspec.Struct):
         """Frees the slot of a job that will not restart. A job without a status has failed."""
         self.active.remove(index)
         self.used_uj += 0 if exited is None else exited.used_uj
+        is_overruled = result.outcome == "failed" and result.exit_code == 0
         if exited is not None and exited.models:
             self.models = tuple(Bill((*self.models, *exited.models)).models())
             bill = total(exited.models)
-            self.paying_tasks += bill.cost_microusd > 0 and not bill.blocker
+            self.paying_tasks += bill.cost_microusd > 0 and not (bill.blocker or is_overruled)
             for model in exited.models:
                 if model.delay_ns:
                     kind = model.delayed_by or "funds"
@@ -135,7 +136,7 @@ class BatchCursor(msgspec.Struct):
         self.failures_in_row += result.cause not in ("node_lost", "node_shutdown")
         # Other reasons quote amounts and times, which differ between jobs.
         has_group = result.cause == "exited" or (exited and total(exited.models).blocker)
-        group = result.reason if has_group else result.cause
+        group = result.reason if has_group or is_overruled else result.cause
         if group not in self.failures and len(self.failures) >= FAILURE_GROUPS_MAX:
             group = OTHER_FAILURES
         self.failures[group] = self.failures.get(group, 0) + 1

@@ -11,17 +11,22 @@ from maxwell.records.task_results import PIDS_MAX, TaskResult
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.storage.batch_state import BatchTemplate
     from maxwell.records.exit_causes import Cause
+    from maxwell.records.model_bill import ModelBill
 
 BLOCKERS: Final[dict[str, tuple[Cause, str]]] = {
-    "total": ("spend_max", "the batch's --total-spend-max is spent"),
+    "total": ("spend_max", "the batch's --total-spend-max does not cover a call"),
     "daily": ("spend_max", "the account's daily limit is spent"),
     "grant": ("budget_exhausted", "the grant's dollars are spent"),
     "credit": ("provider_credit", "the provider's credit or quota is exhausted"),
     "key": ("provider_key", "the provider rejected the key"),
 }
 """The cause and the reason for each `Blocker`."""
-_REASON_LENGTH_MAX: Final = 200
+_CUT_SHORT: Final = "a reply was shortened to fit in the rest of --total-spend-max"
+_OWN_LIMIT_PERCENT: Final = 90
+_REASON_LENGTH_MAX: Final = 500
 _NOT_RUN: Final = TaskResult(outcome="queued")
 
 
@@ -31,14 +36,21 @@ def blocker_of(exited: Process | None) -> str:
     return blocker if blocker in BLOCKERS else ""
 
 
+def _is_cut_short(config: ProcessConfig, bill: ModelBill) -> bool:
+    """Returns whether a reply was shortened for the batch's total, and not the job's own limit."""
+    own, shared = config.spend_max_microusd, config.total_spend_max_microusd
+    if not bill.truncated or own is None or shared is None:
+        return False
+    return own == shared or bill.cost_microusd * 100 < own * _OWN_LIMIT_PERCENT
+
+
 def task_result(
-    exited: Process | None, before: TaskResult | None, *, heeds_blockers: bool, problem: str = ""
+    template: BatchTemplate, exited: Process | None, before: TaskResult | None, problem: str = ""
 ) -> TaskResult:
     """Adds a job to its task's earlier result, except for the bits, which each attempt adds.
 
-    Args:
-        exited: None if the job could not be started, because of `problem`.
-        heeds_blockers: whether a job whose last call was blocked has failed, even with code 0.
+    `exited` is None if the job could not be started, because of `problem`. A job that exits with 0
+    has still failed if a limit of the whole batch kept it from getting its replies.
     """
     before = before or _NOT_RUN
     if exited is None:
@@ -48,9 +60,11 @@ def task_result(
     bill, blocker = total(exited.models), blocker_of(exited)
     is_success = exited.outcome == "finished" and not exited.exit_code
     cause, reason = exited.cause or "", exited.reason or ""
-    if blocker and (heeds_blockers or not is_success):
+    if blocker and (template.heeds_blockers or not is_success):
         (cause, reason), is_success = BLOCKERS[blocker], False
         reason += f" ({bill.error})" if bill.error and blocker in {"credit", "key"} else ""
+    elif is_success and _is_cut_short(template.config, bill):
+        cause, reason, is_success = "spend_max", _CUT_SHORT, False
     elif exited.outcome == "finished":
         reason = f"exit code {exited.exit_code}"
         reason += f", after the model error {bill.error}" if bill.error[:1].isdecimal() else ""
