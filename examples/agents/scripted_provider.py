@@ -66,7 +66,9 @@ class Handler(BaseHTTPRequestHandler):
         """Replies with the next scripted message."""
         data = self.rfile.read(int(self.headers["Content-Length"]))
         if not self.path.endswith("/chat/completions"):
-            self.send_error(404)
+            self.send_response(404)  # Without a body: the gateway's probe would not read it.
+            self.send_header("Content-Length", "0")
+            self.end_headers()
             return
         is_allowed, headers = self.limit.admit() if self.limit else (True, {})
         if not is_allowed:

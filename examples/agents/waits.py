@@ -17,5 +17,5 @@ print("name     agents  calls  mean wait  highest price")
 for name, own in sorted(calls.items(), reverse=True):
     agents = len({call["process"] for call in own})
     wait_s = fmean(int(call["delay_ns"]) for call in own) / 1e9
-    price = max(1, *(int(call["price_ppm"]) / 1e6 for call in own))
+    price = max(1, *(int(call.get("price_ppm", 0)) / 1e6 for call in own))
     print(f"{name:<8} {agents:>6} {len(own):>6} {wait_s:>8.2f} s {price:>14.2f}")
