@@ -14,9 +14,11 @@ import gzip
 import json
 import sys
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace as Stub
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +26,9 @@ from harness import REPOSITORY, emit, emit_machine, percentile
 from maxwell.config import ProcessConfig
 from maxwell.config.batches import COUNT_MAX
 from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.task_store import TaskStore
+from maxwell.market.batch_totals import BatchTotals
 
 sys.path.append(str(REPOSITORY / "tests"))
 from support.provider import Limiter
@@ -56,7 +61,7 @@ class Table(dict[int, object]):
         return {}
 
 
-def batch_manager(crowd: Crowd, agents: list[Agent]) -> BatchManager:
+def batch_manager(crowd: Crowd, agents: list[Agent], store: Store) -> BatchManager:
     """Returns a manager whose jobs are the crowd's agents."""
     scheduler, processes = crowd.node(), Stub(current={}, by_name={}, capacity=1, new_pid=int)
 
@@ -76,7 +81,7 @@ def batch_manager(crowd: Crowd, agents: list[Agent]) -> BatchManager:
         model_calls=Stub(
             may_start=lambda name, active: scheduler.may_start(name, active, crowd.now_ns)
         ),
-        economy=Stub(ledger=Stub(grants=(), balance=lambda _: 1)),
+        economy=Stub(ledger=Stub(grants=(), batch_totals=BatchTotals(), balance=lambda _: 1)),
         driver_of=lambda _: Stub(start_warnings=ignore),
         start_credits=lambda *_: 0,
         placement=Stub(place=ignore),
@@ -84,7 +89,10 @@ def batch_manager(crowd: Crowd, agents: list[Agent]) -> BatchManager:
         add=add,
     )
     tables = {name: Table() for name in ("batches", "batch_cursors", "batch_results")}
-    state: Any = Stub(**tables, save_process=ignore, clock=Stub(now_s=lambda: crowd.now_s))
+    tasks = TaskStore(store)
+    state: Any = Stub(
+        **tables, tasks=tasks, save_process=ignore, clock=Stub(now_s=lambda: crowd.now_s)
+    )
     sponsors: Any = Stub(release=ignore)
     manager = BatchManager(engine, state, sponsors, publish=ignore, publish_job=ignore, kill=ignore)
     return manager
@@ -93,7 +101,6 @@ def batch_manager(crowd: Crowd, agents: list[Agent]) -> BatchManager:
 def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> Result:
     """Runs a batch that has a dollar limit."""
     crowd, agents = Crowd(Limiter(provider, **PROVIDERS[provider][1])), list(map(Agent, runs))
-    manager = batch_manager(crowd, agents)
     config = ProcessConfig(
         name="batch",
         account="default",
@@ -103,10 +110,21 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         parallel=parallel or COUNT_MAX,
         has_default_parallel=parallel is None,
     )
-    request: Any = Stub(cluster_job="", folder="/", warnings=(), fleet_warnings=())
+    request: Any = Stub(
+        cluster_job="",
+        folder="/",
+        warnings=(),
+        fleet_warnings=(),
+        is_retry=False,
+        tasks=None,
+        task_rows=[],
+        retry_submission="",
+    )
     workload: Any = Stub(vm=None)
-    manager.add(config, workload, request)
-    crowd.run_batch(partial(manager.poll, may_start=True), lambda: len(manager) > 0)
+    with TemporaryDirectory() as folder, closing(Store(Path(folder, "node.db"))) as store:
+        manager = batch_manager(crowd, agents, store)
+        manager.add(config, workload, request)
+        crowd.run_batch(partial(manager.poll, may_start=True), lambda: len(manager) > 0)
     assert all(agent.has_finished for agent in agents), "an agent has failed"
     read, written = (sum(step[n] for run in runs for step in run) for n in (0, 1))
     tokens = read - crowd.cached_tokens, crowd.cached_tokens, written
