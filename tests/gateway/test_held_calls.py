@@ -119,6 +119,8 @@ def test_unreachable_provider_is_awaited_only_if_it_has_answered():
             assert s.call("chat", maximum=300).status_code == 502
         assert s.call("chat", maximum=300).status_code == 200
         with s.provider.refusing_connections():
+            # A request on a pooled connection may have been billed, and is not sent again.
+            wait_until(lambda: not s.provider.has_connections)
             reply = pool.submit(s.call, "chat", maximum=300)
             wait_until(lambda: reply.done() or any(one.is_deferred for one in s.records()))
         assert reply.result().status_code == 200

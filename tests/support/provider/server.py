@@ -206,8 +206,12 @@ class Provider(ThreadingHTTPServer):
         super().process_request(request, client_address)
 
     def close_request(self, request) -> None:
-        self._connections.discard(request)
         super().close_request(request)
+        self._connections.discard(request)
+
+    @property
+    def has_connections(self) -> bool:
+        return bool(self._connections)
 
     def draw_fault(self, request: Request) -> None:
         if self.random.random() * 100 < request.behavior.fault_percent:
