@@ -19,6 +19,7 @@ __all__ = [
     "HOST_BYTE_FUEL",
     "HOST_CALL_FUEL",
     "PRICE_TABLE_VERSION",
+    "Auction",
     "Biscuit",
     "EventTemplate",
     "KernelError",
