@@ -281,10 +281,15 @@ def _charge_calls_in_flight(
     paying = [p for p, r in callers.items() if r.config.models or r.config.account in ledger.grants]
     # The others paid only if the node had a budget. If it had none, no credits are left for them.
     others = [pid for pid, row in callers.items() if not row.config.has_unpaid_calls]
-    for pid in dict.fromkeys((*paying, *others)):
-        lease, bill = leases[pid].lease, total(callers[pid].models)
+    bills = {pid: total(callers[pid].models) for pid in (*paying, *others)}
+    # Unconfirmed calls come first. Otherwise, the unpaid remainder of a settled call would take
+    # credits that another account had reserved.
+    claims = [(pid, bill.unconfirmed_uj) for pid, bill in bills.items()]
+    claims += [(pid, bill.energy_uj) for pid, bill in bills.items()]
+    for pid, claim_uj in claims:
+        lease, bill = leases[pid].lease, bills[pid]
         paid = lease.requests_paid + lease.requests_open
-        if (held := min(bill.energy_uj - bill.overrun_uj - paid, unassigned)) > 0:
+        if (held := min(bill.energy_uj - bill.overrun_uj - paid, claim_uj, unassigned)) > 0:
             ledger.settle_call(lease.account, held, held, process=pid)
             unassigned -= held
 
