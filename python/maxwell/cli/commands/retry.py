@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.argument("name", metavar="BATCH")
 @job_flags("retry")
 @click.option(
-    "--wait", is_flag=True, help="Wait for the batch, and exit with 1 unless every task succeeds."
+    "--wait", is_flag=True, help="Wait for the batch, and fail unless every task succeeds."
 )
 @json_option
 @node_option
