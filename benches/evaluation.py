@@ -152,8 +152,11 @@ def total(options: Namespace) -> None:
             time.sleep(0.05)
         time.sleep(LATENCY_MS / 1e3)  # Otherwise, the crash always coincides with an exit.
         node.crash()
-        if any(task.result.outcome != "succeeded" for task in node.tasks()):
-            node.run("retry", NAME)
+        results = [task.result for task in node.tasks()]
+        if any(result.outcome != "succeeded" for result in results):
+            # A call that the crash interrupted counts with its whole reservation.
+            lost_microusd = sum(result.unconfirmed_microusd for result in results)
+            node.run("retry", NAME, "--total-spend-max", usd(3 * total_microusd + lost_microusd))
         tasks = node.tasks()
         took_s, ends = time.time() - start_s, Counter(map(int, journal.read_text().split()))
         rows = list(csv.DictReader(io.StringIO(node.run("report", NAME, "--csv"))))
