@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.core import job_watch
-from maxwell.cluster.core.state_schema import BLOCKER_SCHEMA
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.records.task_results import TaskList
 from simulation.machine.programs import Call, Script, Sleep, Write
@@ -81,7 +81,7 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
         assert (environ["V"], environ["MAXWELL_TASK_N"]) == (f"<{value}>", value)
     row = stored_rows(world)["j-1"]
     assert "second" not in row.work
-    assert row.schema == BLOCKER_SCHEMA, "an older node would not report a rejected key"
+    assert row.schema == PAYER_SCHEMA, "an older node would not report a rejected key"
     assert b"second" not in world.replicas()
     found = await results(batch, b)
     assert [(one.cost_microusd, one.attempts) for one in found] == [(CENT, 1)] * 2

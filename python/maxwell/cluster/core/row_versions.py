@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import (
-    BLOCKER_SCHEMA,
+    PAYER_SCHEMA,
     QUEUE_SCHEMA,
     ROW_BYTES_MAX,
     SCHEMA_VERSION,
@@ -59,7 +59,7 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
-    versions += [BLOCKER_SCHEMA] if row.awaits_home and "command" in process else []
+    versions += [PAYER_SCHEMA] if row.awaits_home and "command" in process else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

@@ -14,9 +14,9 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 
 QUEUE_SCHEMA: Final = 5
 """The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
-BLOCKER_SCHEMA: Final = 6
-"""The first schema whose nodes report the `Blocker` of a command's model calls."""
-SCHEMA_VERSION: Final = max(BLOCKER_SCHEMA, *(option.schema for option in JOB_OPTIONS))
+PAYER_SCHEMA: Final = 6
+"""The first schema whose nodes reserve model calls on the paying account's node."""
+SCHEMA_VERSION: Final = max(PAYER_SCHEMA, *(option.schema for option in JOB_OPTIONS))
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -91,6 +91,8 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     gpus: int = 0
     """The number of cards that the node can assign."""
     free_gpus: int = 0
+    problem: str = ""
+    """Why the node has stepped aside until it recovers; empty if it is healthy."""
 
     @property
     def is_up(self) -> bool:
@@ -295,6 +297,12 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
     awaits_home: bool = False
     """Whether only `home` can count the job for its batch, so that an adopter keeps the row."""
+    kill_reason: str | None = None
+    """Set once a kill is stored, after which no further attempt starts."""
+    losses: int = 0
+    """The number of attempts in a row that were lost soon after they had started."""
+    providers: tuple[str, ...] = ()
+    """The model providers that a node must have configured to run the job."""
 
     @property
     def is_placeholder(self) -> bool:
