@@ -21,6 +21,7 @@ from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.jobs.drain_mark import is_marked_drained, mark_drained
 from maxwell.cluster.jobs.engine_monitor import EngineMonitor
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.error_boundary import log, supervise
@@ -64,6 +65,8 @@ PRUNE_INTERVAL_S: Final = 2.0
 STREAM_CHECK_INTERVAL_S: Final = 60.0
 RETRIES_BEFORE_WARNING: Final = 5
 LEAVE_TIMEOUT_S: Final = 3.0
+DRAIN_TIMEOUT_S: Final = 5.0
+"""How long a drain waits for its heartbeat; less than a forwarding peer waits for the answer."""
 
 
 class Member:
@@ -109,6 +112,7 @@ class Member:
             has_env_key=bool(config.env_key_file),
             providers=configured_providers(os.environ),
         )
+        self.reconciler.is_draining = is_marked_drained(Path(config.state))
         self._rows = RowSync(self)
         self.retained_ids: Container[str] = ()
         self.job_listeners: list[Callable[[str], None]] = []
@@ -243,15 +247,41 @@ class Member:
                 "`--name` to the node name in the user's permissions"
             )
 
-    def drain(self, *, is_on: bool) -> NodeRow:
-        """Starts or cancels draining this node, and returns its updated status."""
-        self.reconciler.is_draining = is_on
+    async def drain(self, *, is_on: bool) -> NodeRow:
+        """Starts or cancels draining this node, and returns its row once the cluster has it.
+
+        Raises:
+            NodeError: MX2007 if a restart would undo the change, MX2030 if peers may not know it.
+        """
+        reconciler = self.reconciler
+        reconciler.is_draining = is_on or reconciler.is_shutting_down
         self.thermal.drain(is_on=is_on)
         if not is_on:
-            self.reconciler.cancel_migrations()
-        self.reconciler.request_heartbeat()
+            reconciler.cancel_migrations()
+        reconciler.request_heartbeat()
         self.wake()
-        return replace(self.reconciler.nodes[self.name], state="draining" if is_on else "up")
+        change = f"node {self.name} is {'draining' if is_on else 'no longer draining'}"
+        try:
+            mark_drained(Path(self._config.state), is_on=is_on)
+        except OSError as error:
+            raise NodeError(
+                f"{change}, but only until it restarts: failed to store that: {error.strerror}",
+                code="MX2007",
+                hint="check the node's disk, then repeat the command",
+            ) from error
+
+        def is_stored() -> bool:
+            row = reconciler.nodes.get(self.name)
+            is_current = row is not None and row.state == reconciler.leases.state
+            return is_current and reconciler.has_lease(self.now_ms())
+
+        if not await self.wait_until(is_stored, timeout_s=DRAIN_TIMEOUT_S):
+            raise NodeError(
+                f"{change}, but only locally: the cluster has not stored that yet",
+                code="MX2030",
+                hint="check that the node can reach NATS with `maxwell node ls`",
+            )
+        return reconciler.nodes[self.name]
 
     # Rows; see `RowSync`.
 

@@ -15,6 +15,7 @@ from maxwell.cluster.core.state_schema import (
     OVERHEATED,
     SCHEMA_VERSION,
     NodeRow,
+    NodeState,
 )
 from maxwell.version import __version__
 
@@ -174,6 +175,11 @@ class LeaseManager:
         return Lease(self.epoch, max(0, self._lease_deadline_ms))
 
     @property
+    def state(self) -> NodeState:
+        """The state that this node's next heartbeat reports."""
+        return "draining" if self.is_draining else "up"
+
+    @property
     def is_overheated(self) -> bool:
         """Whether this node is evacuating its jobs to protect its hardware."""
         return self.metrics.heat in OVERHEATED
@@ -217,7 +223,7 @@ class LeaseManager:
             instance=self._instance,
             epoch=self.epoch,
             beat=self._rng.getrandbits(48),
-            state="draining" if self.is_draining else "up",
+            state=self.state,
             jobs=sum(attempt.state == "running" for attempt in attempts),
         )
         self._last_heartbeat_ms = now_ms

@@ -30,6 +30,8 @@ def membership_of(member: Member) -> Membership:
     if reconciler.has_name_conflict:
         state = "refused"
         reason = "cannot join the cluster: another node has its name or a copy of its state"
+        if member.is_awaiting_lease:
+            reason = "is waiting for its earlier lease to expire"
     elif not is_connected:
         state, reason = "disconnected", "has no connection to NATS"
     elif not has_lease:

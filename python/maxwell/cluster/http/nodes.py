@@ -8,6 +8,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.cluster.core.discounts import evacuation_price_ppm
+from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.membership import current_nodes, membership_of
 from maxwell.cluster.node_api_models import MEMBERSHIP, NODES, ClusterNode, Drain
@@ -88,10 +89,11 @@ class NodeHandlers:
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining a node."""
-        name = self._target_node(request)
+        self._check_no_name_conflict()
         requested = await read_json_body(request, Drain)
-        if name == self._member.name:
-            return self.drain_local(is_on=requested.on)
+        if request.path_params["name"] == self._member.name:
+            return await self.drain_local(is_on=requested.on)
+        name = self._target_node(request)
         path = f"{NODES}/{name}/drain"
         response = await self._member.relay.request(name, "POST", path, encode(requested))
         return Response(response.body, media_type=JSON_TYPE)
@@ -107,6 +109,13 @@ class NodeHandlers:
 
     def _check_no_name_conflict(self) -> None:
         local_name = self._member.name
+        if self._member.is_awaiting_lease:
+            raise NodeError(
+                f"this node has not joined the cluster: node {local_name} is waiting for its "
+                "earlier lease to expire",
+                code="MX2030",
+                hint=f"try again in {(LEASE_MS + MARGIN_MS) // 1_000} seconds",
+            )
         if self._member.reconciler.has_name_conflict:
             raise NodeError(
                 f"this node has not joined the cluster: node name {local_name} is already in use",
@@ -127,9 +136,9 @@ class NodeHandlers:
             )
         return name
 
-    def drain_local(self, *, is_on: bool) -> Response:
+    async def drain_local(self, *, is_on: bool) -> Response:
         """Starts or cancels draining this node."""
-        node = self._member.drain(is_on=is_on)
+        node = await self._member.drain(is_on=is_on)
         return json_response(self._record(node))
 
     def _record(self, row: NodeRow, *, is_stale: bool = False) -> ClusterNode:

@@ -75,6 +75,8 @@ class ThermalMigration:
         )
         host, port = await controller.serve((own_address(self._config.url), 0))
         reconciler = self._member.reconciler
+        if reconciler.is_draining:
+            controller.drain()
         reconciler.metrics = replace(
             reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node
         )
