@@ -257,3 +257,15 @@ def test_wait_downloads_the_results_of_a_batch(operator, work, tmp_path):
         "result-1",
         "result-2",
     ]
+
+
+def test_revocation_frees_uploads_and_results(operator, work):
+    tenant = Tenant.issue(operator.node)
+    with tenant.connect() as node, maxwell.connect_sync(operator.node.state) as owner:
+        job = node.submit(["touch", "output"], vm=True, cwd=work, funds="1kJ")
+        assert job.wait().exit_code == 0
+        pattern = f"*/{node.grants()[0].id}*"
+        stored = {path.parent.name for path in operator.node.state.glob(pattern)}
+        assert stored == {"uploads.grants", "workdirs"}
+        owner.revoke_grant(tenant.grant)
+    await_true("its files are deleted", lambda: not list(operator.node.state.glob(pattern)))

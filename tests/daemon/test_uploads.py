@@ -220,3 +220,40 @@ def test_file_names_cannot_escape_the_store(tmp_path: Path) -> None:
     assert uploads.strip_store_paths(error) == "a.wasm: not a module"
     with pytest.raises(UploadError):
         uploads.link_as("../..", "etc")
+
+
+def test_sweep_keeps_what_each_grant_needs(tmp_path: Path) -> None:
+    uploads = UploadStore(tmp_path / "uploads")
+    stores = [uploads, uploads.of_grant("aa"), uploads.of_grant("bb")]
+    (digest,) = {receive(store, b"shared") for store in stores}
+    config = ProcessConfig(name="a", account="a", module=str(stores[1].link_as(digest, "a.wasm")))
+    for store in stores:
+        os.utime(store.directory / digest, (0, 0))
+    UploadStore(uploads.directory).sweep(uploads.digests_of([config]))
+    assert [store.find(digest) for store in stores] == [None, 6, None]
+    assert display_name(config.module) == "a.wasm"
+
+
+def test_refusal_does_not_list_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    uploads = UploadStore(tmp_path / "uploads", bytes_max=5)
+    receive(uploads, b"full")
+    with monkeypatch.context() as patched:
+        patched.delattr(os, "scandir")
+        with pytest.raises(InsufficientStorage):
+            receive(uploads, b"again")
+
+
+def test_full_grants_leave_room_on_a_small_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def disk(_path: Path) -> os.statvfs_result:
+        free = 4_000 - sum(path.stat().st_size for path in tmp_path.rglob("data"))
+        return os.statvfs_result((1, 1, 4_000, free, free, 0, 0, 0, 0, 255))
+
+    monkeypatch.setattr(os, "statvfs", disk)
+    uploads = UploadStore(tmp_path / "uploads")
+    for number, size in enumerate((1_500, 750, 375)):
+        receive(uploads.of_grant(str(number)), bytes(size))
+        with pytest.raises(InsufficientStorage, match=f"maximum .* {size:,} bytes, because"):
+            receive(uploads.of_grant(str(number)), b"more")
+    uploads.check(sha(b""), 1_000)

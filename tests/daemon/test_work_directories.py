@@ -187,6 +187,24 @@ def test_quota_is_per_owner_and_includes_results(store, monkeypatch):
     store.create("alice", None)
 
 
+def test_unchanged_directories_are_measured_once(store, monkeypatch):
+    measured, measure = [], work_directories.measure
+    monkeypatch.setattr(work_directories, "measure", lambda p: measured.append(p) or measure(p))
+    created = [store.path(store.create("alice", None)).parent for _ in range(5)]
+    assert measured == created[:-1]
+
+
+def test_open_download_counts_against_the_quota(store, monkeypatch):
+    monkeypatch.setattr(work_directories, "QUOTA_BYTES", 3 << 20)
+    first = store.create("alice", None)
+    (store.path(first) / "result").write_bytes(b"x" * (2 << 20))
+    with store.archive_changes(first):
+        store.remove(first)
+        with pytest.raises(UploadError, match="quota exceeded"):
+            store.create("alice", None)
+    store.create("alice", None)
+
+
 def test_directory_expires_a_day_after_its_last_use(store):
     used, unused, recent = (store.create("alice", None) for _ in range(3))
     for directory_id in (used, unused):

@@ -105,6 +105,8 @@ class Client:
 async def _call(app, request, grant):
     path, _, query = request.path.partition("?")
     headers = [(b"host", b"localhost"), (b"content-type", b"application/json")]
+    if request.method == "PUT":
+        headers.append((b"content-length", b"%d" % len(request.body)))
     if grant:
         headers.append((b"authorization", f"Bearer {grant}".encode()))
     scope = {

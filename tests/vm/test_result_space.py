@@ -1,12 +1,13 @@
 """Results beyond one tenant's quota leave room for the uploads of others."""
 
-import shutil
-from types import SimpleNamespace
+import os
 
 import pytest
 
-from maxwell.daemon.storage.work_directories import FREE_BYTES_MIN, WorkDirectories
-from maxwell.util import directory_quota
+from maxwell.daemon.storage.uploads import InsufficientStorage
+from maxwell.daemon.storage.work_directories import WorkDirectories
+from maxwell.util.tenant_space import OPERATOR_RESERVE
+from maxwell.vm.disk import result_space
 from maxwell.vm.spec import Share
 from support.vm_files import change_set, file, started_transfer
 
@@ -18,13 +19,14 @@ def test_results_over_the_quota_wait_for_free_space(tmp_path, monkeypatch, earli
     store = WorkDirectories(tmp_path / "workdirs")
     earlier, work = (store.path(store.create("alice", None)) for _ in range(2))
     (earlier / "result").write_bytes(bytes(earlier_mib * MIB))
-    monkeypatch.setattr(directory_quota, "QUOTA_BYTES", 6 * MIB)
-    capacity = FREE_BYTES_MIN + 5 * MIB
+    monkeypatch.setattr(result_space, "QUOTA_BYTES", 6 * MIB)
+    capacity = OPERATOR_RESERVE.size_bytes + 100 * MIB
 
-    def usage(_path):
-        return SimpleNamespace(free=capacity - len(list(work.iterdir())) * MIB)
+    def disk(_path):
+        free = capacity - len(list(work.iterdir())) * MIB
+        return os.statvfs_result((1, 1, 1 << 40, free, free, 0, 0, 0, 0, 255))
 
-    monkeypatch.setattr(shutil, "disk_usage", usage)
+    monkeypatch.setattr(os, "statvfs", disk)
     share = Share(host=str(work), guest="/work", free_bytes_min=128 * MIB, has_quota=True)
     transfer = started_transfer([share], 100 * MIB)
     results = change_set(*(file(str(number), "." * MIB) for number in range(8)))
@@ -32,6 +34,21 @@ def test_results_over_the_quota_wait_for_free_space(tmp_path, monkeypatch, earli
     store.create("bob", None)
     assert "over the directory quota" in transfer.take_failure()  # This keeps the VM's disk.
     assert len(list(work.iterdir())) == count
-    capacity = 2 << 30
+    capacity = 4 << 30
     transfer.feed(results)
     assert (transfer.take_failure(), len(list(work.iterdir()))) == ("", 8)
+
+
+def test_results_in_a_subdirectory_count_against_the_quota(tmp_path, monkeypatch):
+    monkeypatch.setattr("maxwell.daemon.storage.work_directories.QUOTA_FILES", 10)
+    store = WorkDirectories(tmp_path / "workdirs")
+    work = store.path(store.create("alice", None))
+    (work / "out").mkdir()
+    store.create("alice", None)  # The node has now measured the first directory.
+    share = Share(host=str(work), guest="/work", free_bytes_min=128 * MIB, has_quota=True)
+    transfer = started_transfer([share], 100 * MIB)
+    transfer.feed(change_set(*(file(f"out/{number}", ".") for number in range(8))))
+    with pytest.raises(
+        InsufficientStorage, match=r"of grant alice use 13 files .*maximum 10 files"
+    ):
+        store.create("alice", None)

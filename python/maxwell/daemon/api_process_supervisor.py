@@ -20,15 +20,17 @@ from maxwell.daemon.http.bind_address import BACKLOG
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
+from maxwell.daemon.storage.grant_files import free_grant_files
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
-from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
+from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.util.child_process import wait_or_kill
 from maxwell.util.clock import SYSTEM_CLOCK
+from maxwell.util.directory_quota import WORK_DIRECTORIES_DIR
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping
 
     from maxwell.api.state_dir import StateDirectory
     from maxwell.config import ProcessConfig
@@ -146,6 +148,12 @@ class ApiProcess:
         with suppress(RuntimeError):  # At the process limit, the next sweep does the work.
             threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
             threading.Thread(target=_sweep_vm_files, args=(directories, in_use)).start()
+
+    def free_grants(self, grant_ids: Collection[str]) -> None:
+        """Deletes the files of grants that have ended, in the background."""
+        with suppress(RuntimeError):  # At the process limit, they expire as unused files do.
+            arguments = (self._state.path, grant_ids, self._clock)
+            threading.Thread(target=free_grant_files, args=arguments).start()
 
     def flush(self) -> None:
         """Sends queued messages to the API process, and disconnects it if it has stalled."""

@@ -92,6 +92,8 @@ class DaemonLoop:
         api_process.flush()
         self._stores.store.scrub_if_due()  # After the messages, which must not wait for it.
         api_process.sweep_uploads(dispatcher.processes)
+        if ended := dispatcher.release_ended_grants():
+            api_process.free_grants(ended)
         if api_process.needs_restart:
             cells.unwatch(api_process.channel.fileno())
             api_process.restart()

@@ -15,6 +15,7 @@ from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import EngineMessage, Ready, RpcRequest
 from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.grant_files import free_grant_files
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import CpuTimes, EnergyModel
 from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
@@ -151,6 +152,9 @@ class ApiProcess:
 
     def sweep_uploads(self, processes):
         """Does nothing, because no upload gets old enough."""
+
+    def free_grants(self, grant_ids):
+        free_grant_files(self._node.state, grant_ids, self._node.clock)
 
     def flush(self):
         self.channel.flush()

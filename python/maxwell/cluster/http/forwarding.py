@@ -27,7 +27,7 @@ from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -103,7 +103,7 @@ class HomeForwarder:
                             hint=f"submit the job on node {node}, or use --account with --carry",
                         )
                     spec = await asyncio.to_thread(upload_files, submission, self._uploads)
-                    files = tuple(spec.files.values())
+                    files = await asyncio.to_thread(self._stored, spec.files.values())
                     app = self._proxy.to(
                         node, grant=token, unreachable=down, body=encode(spec), files=files
                     )
@@ -112,6 +112,10 @@ class HomeForwarder:
             await app(scope, receive, send)
 
         return forward
+
+    def _stored(self, digests: Iterable[str]) -> tuple[str, ...]:
+        """Omits the files that were uploaded with a grant, which only its home node has."""
+        return tuple(digest for digest in digests if self._uploads.find(digest) is not None)
 
     async def _submit(self, request: Request) -> ASGIApp:
         submission = await read_submit_body(request)

@@ -23,6 +23,7 @@ from nats.errors import Error as NatsError
 from starlette.routing import Route, compile_path
 
 from maxwell.api.models import API
+from maxwell.daemon.http.grant_auth import OPERATOR_FILES
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
 from maxwell.daemon.http.routes import ROUTES
 from maxwell.errors import MaxwellError, NodeError
@@ -310,6 +311,7 @@ class ProxyServer:
         app = self._operator_app
         if envelope.grant is not None:
             app = self._holder_app
+            OPERATOR_FILES.set(envelope.files)
             headers.append((b"authorization", f"Bearer {envelope.grant}".encode()))
         scope: Scope = {
             "type": "http",

@@ -38,6 +38,9 @@ GrantRouter: TypeAlias = "Callable[[str, bool], Awaitable[ASGIApp | None]]"
 
 REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 """The grant token of the current request; empty for the owner."""
+_GRANT_ID: Final[ContextVar[str]] = ContextVar("grant_id", default="")
+OPERATOR_FILES: Final[ContextVar[tuple[str, ...]]] = ContextVar("operator_files", default=())
+"""The digests of the files that the owner of another node has sent with the current request."""
 _IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 """Whether a grant is the client's only credential."""
 ADOPTED_ISSUERS: Final[list[str]] = []
@@ -77,6 +80,7 @@ class GrantAuthMiddleware:
         text = grant_of(Headers(scope=scope)) if scope["type"] == "http" else ""
         # A request can inherit the context of the previous request on its connection.
         REQUEST_GRANT.set("")
+        _GRANT_ID.set("")
         _IS_GRANT_ONLY.set(False)
         app = self._app
         if text:
@@ -95,6 +99,7 @@ class GrantAuthMiddleware:
         # Verify the signature here so that forged tokens cost the engine no time.
         grant = read_grant(text, issuer_key_for(text))
         REQUEST_GRANT.set(text)
+        _GRANT_ID.set(grant.id)
         _IS_GRANT_ONLY.set(not self._owner_only)
         return partial(self._serve_unqualified, qualified_name("", grant.id).encode())
 
@@ -141,6 +146,11 @@ def issuer_key_for(token: str) -> str:
     from maxwell.grants.token import trusted_issuer
 
     return trusted_issuer(token, issuer_key(), ADOPTED_ISSUERS)
+
+
+def request_grant_id() -> str:
+    """Returns the ID of the current request's root grant; empty if it has none."""
+    return _GRANT_ID.get()
 
 
 def is_tenant() -> bool:

@@ -21,10 +21,12 @@ from maxwell.config.batches import member_name
 from maxwell.config.umask import umask_hint
 from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
+    OPERATOR_FILES,
     REQUEST_GRANT,
     check_submission,
     is_operator_with_grant,
     read_grant_terms,
+    request_grant_id,
     restrict_tenant,
 )
 from maxwell.daemon.http.job_access import JobAccess
@@ -50,8 +52,10 @@ from maxwell.daemon.http.validation import (
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks, TaskPage
+from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
+from maxwell.util.tenant_space import tenant_space
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -98,9 +102,13 @@ class Handlers:
         self, submission: api.Submission, warnings: tuple[str, ...] = ()
     ) -> list[str]:
         """Submits to this node's engine, and attaches `warnings` to the process."""
+        uploads = self._client_uploads()
         try:
             check_submission(submission)
-            operation = restrict_tenant(await read_submission(submission, self._uploads))
+            await self._copy_operator_files(submission)
+            operation = restrict_tenant(await read_submission(submission, uploads))
+            if operation.tasks is not None and REQUEST_GRANT.get():
+                self._check_task_space(operation.tasks.size_bytes)
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
             name = (submission.process or {}).get("name")
@@ -110,8 +118,32 @@ class Handlers:
                 operation = replace(operation, warnings=operation.warnings + warnings)
             return await self._directories.submit(submission, operation)
         except MaxwellError as error:
-            error.message = self._uploads.strip_store_paths(error.message)
+            error.message = uploads.strip_store_paths(error.message)
+            if error.code == UploadError.default_code and not isinstance(error, UploadError):
+                raise InsufficientStorage(
+                    error.message, hint=error.hint
+                ) from error  # The engine's.
             raise
+
+    def _client_uploads(self) -> UploadStore:
+        """Returns the store of the client's root grant, or else the operator's."""
+        return self._uploads.of_grant(request_grant_id())
+
+    async def _copy_operator_files(self, submission: api.Submission) -> None:
+        """Gives a grant the operator's uploads that the operator submits with it."""
+        digests = set(OPERATOR_FILES.get())
+        if is_operator_with_grant():
+            digests = {*submission.files.values(), submission.directory} - {""}
+        if digests and REQUEST_GRANT.get():
+            await self._check_holder()
+            await asyncio.to_thread(self._client_uploads().copy_from, self._uploads, digests)
+
+    def _check_task_space(self, size: int) -> None:
+        if 2 * size > tenant_space(self._logs.parent).size_bytes:
+            raise InsufficientStorage(
+                "failed to store the task list: the node's disk is nearly full",
+                hint="ask the node's owner to free some disk space",
+            )
 
     def _may_supersede(self, name: str) -> bool:
         """Returns whether a job paid by a grant may reuse the name of an exited operator job."""
@@ -125,16 +157,17 @@ class Handlers:
         """Reports whether a file is already stored, or rejects one that would not fit."""
         await self._check_holder()
         digest, size = _digest(request), _query(request, "upload").number("bytes")
-        found = await asyncio.to_thread(self._uploads.find, digest)
+        uploads = self._client_uploads()
+        found = await asyncio.to_thread(uploads.find, digest)
         if found is None:
-            await asyncio.to_thread(self._uploads.check, digest, size)
+            await asyncio.to_thread(uploads.check, digest, size)
         return json_response(api.Upload(digest=digest, bytes=found or 0, is_here=found is not None))
 
     async def take_upload(self, request: Request) -> Response:
         """Stores an uploaded file."""
         await self._check_holder()
         digest = _digest(request)
-        size = await receive_upload(request, self._uploads, digest)
+        size = await receive_upload(request, self._client_uploads(), digest)
         return json_response(api.Upload(digest=digest, bytes=size, is_here=True), 201)
 
     async def processes(self, request: Request) -> Response:

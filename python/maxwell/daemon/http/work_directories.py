@@ -10,11 +10,12 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.api.models import TAR_TYPE
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT, issuer_key_for
+from maxwell.daemon.http.grant_auth import request_grant_id
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
+from maxwell.daemon.storage.work_directories import OPERATOR, WorkDirectories
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.util.directory_quota import WORK_DIRECTORIES_DIR
 from maxwell.vm.kept_disks import kept_disks
 
 if TYPE_CHECKING:
@@ -44,15 +45,11 @@ class WorkDirectoryService:
         """Sends a submission to the engine, first creating its directory if it needs one."""
         if not (body.directory or operation.processes[0].is_tenant):
             return (await self._engine.request(operation, messages.SubmitResult)).names
-        owner = "operator"
-        if REQUEST_GRANT.get():
-            from maxwell.grants.token import read_grant
-
+        if grant_id := request_grant_id():
             await self._engine.request(messages.ListGrants(), messages.GrantList)  # Not revoked.
-            owner = read_grant(REQUEST_GRANT.get(), issuer_key_for(REQUEST_GRANT.get())).id
         exclude = operation.processes[0].exclude
         async with self._extracting:
-            directory_id = await asyncio.to_thread(self._create, owner, body.directory, exclude)
+            directory_id = await asyncio.to_thread(self._create, grant_id, body.directory, exclude)
         path = self._directories.path(directory_id)
         processes = (
             replace(p, folder=path, directory_id=directory_id) for p in operation.processes
@@ -70,9 +67,11 @@ class WorkDirectoryService:
                 await asyncio.to_thread(self._directories.remove, directory_id)
         return names
 
-    def _create(self, owner: str, digest: str, exclude: tuple[str, ...]) -> str:
-        archive = self._uploads.link_as(digest, "directory.tar") if digest else None
-        return self._directories.create(owner, archive, exclude)
+    def _create(self, grant_id: str, digest: str, exclude: tuple[str, ...]) -> str:
+        archive = None
+        if digest:
+            archive = self._uploads.of_grant(grant_id).link_as(digest, "directory.tar")
+        return self._directories.create(grant_id or OPERATOR, archive, exclude)
 
     async def download(self, name: str, *, manifest: bool) -> Response:
         """Responds with the changes to a job's directory, or with the manifest of its upload."""

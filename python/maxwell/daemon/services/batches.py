@@ -25,17 +25,19 @@ from maxwell.daemon.services.batch_limits import (
     total_has_room,
     total_wait,
 )
+from maxwell.daemon.services.batch_quotas import evicted_batches
 from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.daemon.storage.task_outcomes import blocker_of
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
+from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.reward_funding import SponsorManager
@@ -46,10 +48,9 @@ if TYPE_CHECKING:
     from maxwell.util.clock import Clock
 
 BATCHES_MAX: Final = 1_000
-"""Maximum number of unfinished batches, and the number of finished batches to retain."""
+"""Maximum number of the operator's unfinished batches, and of finished batches to retain."""
 RETAINED_BYTES_MAX: Final = 512 << 20
-"""Maximum size of the finished batches' task lists and results."""
-_RESULT_BYTES: Final = 256
+"""Maximum size of the finished batches' task lists and results; see `evicted_batches`."""
 STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
 QUIESCE_TIMEOUT_S: Final = 2.0
@@ -297,6 +298,12 @@ class BatchManager:
             if not keeps_tasks:
                 self._persistent.tasks.forget(name)
 
+    def forget_task_lists(self, grants: Collection[str]) -> None:
+        """Deletes the task lists of the finished batches of grants, which cannot be retried."""
+        for name, status in self.finished.items():
+            if status.batch and status.batch.columns and grant_of(status.account) in grants:
+                self._persistent.tasks.forget_rows(name)
+
     def quiesce(self) -> bool:
         """Stops starting jobs, and returns whether shutdown may proceed."""
         if self._quiesce_deadline_s is None:
@@ -331,21 +338,8 @@ class BatchManager:
 
     def _retain(self, status: api.Process) -> None:
         self.finished[status.name] = self._persistent.batch_results[status.pid] = status
-        if len(self.finished) > BATCHES_MAX:
-            # Adopted results name their node. They do not displace this node's own.
-            alike = [n for n, one in self.finished.items() if bool(one.node) == bool(status.node)]
-            if len(alike) > BATCHES_MAX:
-                self.forget(alike[0])
-        sizes = {
-            name: one.batch.task_bytes + one.batch.count * _RESULT_BYTES
-            for name, one in self.finished.items()
-            if one.batch and not one.node
-        }
-        excess = sum(sizes.values()) - RETAINED_BYTES_MAX
-        for name, size in sizes.items():
-            if excess > 0:
-                self.forget(name)
-                excess -= size
+        for name in evicted_batches(self.finished.values(), BATCHES_MAX, RETAINED_BYTES_MAX):
+            self.forget(name)
         self._publish("ended", status)
 
     def _publish(self, change: api.What, status: api.Process) -> None:

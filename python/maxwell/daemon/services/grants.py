@@ -110,6 +110,9 @@ class GrantManager:
             for key, expires_s in self._revoked.load().items()
         }
         """The table key (`ID` or `ID@HOME`) and original expiry of each revoked grant, by ID."""
+        self._ending = {PREFIX + id_ for id_ in self._revocations}
+        """The grants that were revoked or have expired, but whose files may still be needed."""
+        self._ended: set[str] = set()
         self.adopted_issuers: set[str] = set()
         """The public keys that signed the grants of imported ledgers."""
         for name, row in self._active.items():
@@ -250,6 +253,7 @@ class GrantManager:
             del self._revoked[key]
         else:
             self._revocations[id_], self._revoked[key] = (key, expires_s), expires_s
+            self._ending.add(PREFIX + id_)
 
     # Operations for grant holders.
 
@@ -496,8 +500,17 @@ class GrantManager:
 
     def poll(self) -> None:
         """Closes expired grants, at most once every `EXPIRY_INTERVAL_S` seconds."""
-        if self._active and self._clock.source.monotonic_s() - self._checked_s >= EXPIRY_INTERVAL_S:
+        is_due = self._clock.source.monotonic_s() - self._checked_s >= EXPIRY_INTERVAL_S
+        if is_due and (self._active or self._ending):
             self._expire()
+
+    def take_ended(self) -> set[str]:
+        """Returns the grants that have ended for good since the last call, and have no jobs.
+
+        A grant that has only moved to another node may return, so it is not among them.
+        """
+        ended, self._ended = self._ended, set()
+        return ended
 
     def _expire(self) -> None:
         self._checked_s = self._clock.source.monotonic_s()
@@ -518,6 +531,10 @@ class GrantManager:
             ended = [name for name in ended if name not in used]
         for name in ended[:CLOSE_BATCH_MAX]:
             self._close(name, self._active[name])
+        if self._ending:
+            used = {grant_of(process.account) for process in self._processes()}
+            self._ended |= self._ending - used
+            self._ending &= used
         for key, expires_s in list(self._revocations.values()):
             if expires_s < now_s:
                 self.put_revoked(key, None)
@@ -527,6 +544,8 @@ class GrantManager:
         if self._ledger.close_grant(name, row.payer) is None:
             return
         self.put(name, None)
+        if not row.is_reservation:
+            self._ending.add(name)
         # The refund may include credits that processes earned elsewhere; do not log those.
         issued_uj = (root.energy_uj or 0) - root.extended_uj
         self._log_event("grant_ended", name, row.payer, issued_uj - root.drawn_uj)

@@ -52,6 +52,7 @@ from maxwell.errors import (
     near_miss,
 )
 from maxwell.grants.job_names import unqualified_name
+from maxwell.grants.token import PREFIX
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.states import RESUMABLE_POLICIES
@@ -267,6 +268,12 @@ class RequestDispatcher:
         """Whether there are no processes, no sample subscribers and no thermal control."""
         engine = self._engine
         return not engine.processes.current and not self._has_subscribers and engine.thermal is None
+
+    def release_ended_grants(self) -> set[str]:
+        """Drops the task lists of grants that have ended since the last call; returns their IDs."""
+        if ended := self._grants.take_ended():
+            self.batches.forget_task_lists(ended)
+        return {name.removeprefix(PREFIX) for name in ended}
 
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""

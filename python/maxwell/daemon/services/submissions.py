@@ -18,6 +18,7 @@ from maxwell.config.batches import batch_names, is_member_name, member_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.batch_quotas import ALL_GRANTS_BATCHES_MAX, check_grant_batches
 from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
@@ -32,6 +33,7 @@ from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
+from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -225,7 +227,8 @@ class SubmissionManager:
                 self._batches.check_retry(replace(process, name=name))
             if process.is_template:
                 templates.append(replace(process, name=name))
-                self._check_batch(templates[-1], taken, len(templates))
+                self._check_batch_room(templates, operation)
+                self._check_batch(templates[-1], taken)
             own_rewards = {offer.reward.name for offer in operation.offers}
             own_models = operation.models if uses_own_models(process, operation) else ()
             self._catalog.check(process, own_rewards, [model.name for model in own_models])
@@ -284,13 +287,39 @@ class SubmissionManager:
             )
         )
 
-    def _check_batch(self, template: ProcessConfig, taken: set[str], pending_count: int) -> None:
-        """Checks that the node has room for a batch and that its jobs' names are available."""
-        if len(self._batches) + pending_count > BATCHES_MAX:
+    def _check_batch_room(self, pending: list[ProcessConfig], request: messages.Submit) -> None:
+        """Checks that the last of the `pending` batches fits its owner's and the node's limits."""
+        grant, stored = grant_of(pending[-1].account), self._batches.templates
+        configs = (*pending, *(template.config for template in stored))
+        count_max = ALL_GRANTS_BATCHES_MAX if grant else BATCHES_MAX
+        if sum(bool(grant_of(config.account)) == bool(grant) for config in configs) > count_max:
             raise ConfigError(
-                f"too many batches (maximum {BATCHES_MAX:,})",
+                f"too many batches (maximum {count_max:,})",
                 hint="try again after some batches have finished",
             )
+        if grant:
+            sizes = [
+                template.tasks.size_bytes if template.tasks else 0
+                for template in stored
+                if grant_of(template.config.account) == grant
+            ]
+            sizes += [
+                self._task_bytes(other.request)
+                for other in self._pending.values()
+                if not other.resumes_batch
+                and any(p.is_template and grant_of(p.account) == grant for p in other.processes)
+            ]
+            check_grant_batches(grant, sizes, self._task_bytes(request))
+
+    def _task_bytes(self, request: messages.Submit) -> int:
+        """Returns the size of the task list that a submission adds or takes up again."""
+        retried = request.is_retry and self._batches.finished.get(request.processes[0].name)
+        if retried and retried.batch:
+            return retried.batch.task_bytes
+        return request.tasks.size_bytes if request.tasks else 0
+
+    def _check_batch(self, template: ProcessConfig, taken: set[str]) -> None:
+        """Checks that the names of a batch's jobs are available."""
         last = member_name(unqualified_name(template.name), template.count)
         if len(last) > PROCESS_NAME_LENGTH_MAX:
             raise ConfigError(

@@ -67,6 +67,10 @@ class TaskStore:
     def set_result(self, batch: str, index: int, result: TaskResult) -> None:
         self._results[_key(batch, index)] = result
 
+    def forget_rows(self, batch: str) -> None:
+        """Deletes a batch's task list, and keeps its results."""
+        self._rows.delete_prefix(batch + _SEPARATOR)
+
     def forget(self, batch: str) -> None:
         """Deletes everything about a batch."""
         if self._records.get(batch) is not None:

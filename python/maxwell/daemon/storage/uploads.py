@@ -7,6 +7,9 @@ between a client's existence check and its submission.
 
 Cluster jobs outlive any downtime and are unknown to the engine, so their files are pinned by marker
 files in `uploads.pins`. Only a node with a current view of its cluster removes pins.
+
+That store is the operator's. Each root grant has its own store and quota, which shares no file with
+another, in `uploads.grants/ID/uploads`.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ import fcntl
 import hashlib
 import os
 import re
+import secrets
 import shutil
 import tempfile
 import threading
@@ -26,8 +30,11 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.errors import ConfigError
+from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.clock import SYSTEM_CLOCK
+from maxwell.util.directory_quota import Usage
 from maxwell.util.durability import sync_path
+from maxwell.util.tenant_space import tenant_limit, tenant_space
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -43,8 +50,11 @@ CLUSTER_KEY_FILE: Final = "cluster.key"
 FILE_BYTES_MAX: Final = 1 << 30
 """Maximum size of one upload."""
 BYTES_MAX: Final = 8 << 30
-"""Maximum total size of all uploads."""
+"""Maximum total size of the operator's uploads."""
+GRANT_BYTES_MAX: Final = 2 << 30
+"""Maximum total size of one grant's uploads."""
 FILES_MAX: Final = 10_000
+"""Maximum number of uploads of the operator, and of each grant."""
 RETENTION_S: Final = 3_600
 """How long an unused upload is retained after it was last requested."""
 DIGEST: Final = re.compile(r"[0-9a-f]{64}")
@@ -54,6 +64,8 @@ _LINKS_DIR: Final = "files"
 _PART: Final = ".part"
 NAMES_MAX: Final = 100
 """Maximum number of hard links per upload."""
+_LINK_BYTES: Final = 512
+"""Counted for each name in a grant's directory of links."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 
 
@@ -78,9 +90,9 @@ class InsufficientStorage(UploadError):
 
 
 class UploadStore:
-    """The node's upload store, with per-file and total size limits.
+    """One owner's upload store, with per-file and total size limits.
 
-    The directory is created on first use.
+    The directory is created on first use. Get a grant's store with `of_grant`.
     """
 
     def __init__(
@@ -90,20 +102,59 @@ class UploadStore:
         *,
         file_bytes_max: int = FILE_BYTES_MAX,
         bytes_max: int = BYTES_MAX,
+        grant_id: str = "",
     ) -> None:
+        self._grant_id = grant_id
         self.directory: Final = directory
         self.clock: Final = clock
         self._pins = directory.with_name(f"{directory.name}.pins")
+        self._swept = directory.with_name(f"{directory.name}.swept")
+        """A file whose content changes whenever a sweep has deleted something."""
+        self._grants = directory.with_name(f"{directory.name}.grants")
+        self._grant_stores: dict[str, UploadStore] = {}
+        self._grant_stores_max = 0
+        """How many of them there may be before those of ended grants are dropped."""
         self._file_bytes_max = file_bytes_max
         self._bytes_max = bytes_max
         self._quota_lock = threading.RLock()
         self._sizes: dict[str, int] = {}
         """The size of each stored file. Only the engine's deletions make it out of date."""
         self._stored_bytes = 0
-        self._scanned: tuple[int, int] | None = None
-        """The directory's modification time and link count at the last scan."""
+        self._scanned: bytes | None = None
+        """The content of `_swept` at the last scan."""
         self._writers: dict[UploadWriter, int] = {}
         """The declared size of each upload in progress."""
+
+    def of_grant(self, grant_id: str) -> UploadStore:
+        """Returns the store of a root grant, or this one if the ID is empty."""
+        if not grant_id:
+            return self
+        assert grant_id.isalnum(), "BUG: not a grant's ID"
+        if (store := self._grant_stores.get(grant_id)) is None:
+            if len(self._grant_stores) > self._grant_stores_max:
+                self._forget_removed_grants()
+            store = self._grant_stores.setdefault(grant_id, self._open_grant(grant_id))
+        return store
+
+    def _open_grant(self, grant_id: str) -> UploadStore:
+        directory = self._grants / grant_id / UPLOADS_DIR
+        return UploadStore(directory, self.clock, bytes_max=GRANT_BYTES_MAX, grant_id=grant_id)
+
+    def _stored_grants(self) -> list[UploadStore]:
+        return [self._open_grant(path.name) for path in self._grants.glob("*")]
+
+    def remove_grants(self, grant_ids: Iterable[str]) -> None:
+        """Deletes the stores of grants that no process needs."""
+        for grant_id in grant_ids:
+            assert grant_id, "BUG: an empty ID would select all grants"
+            with _locked(self._grants / grant_id / UPLOADS_DIR):
+                remove_tree(self._grants / grant_id)
+
+    def _forget_removed_grants(self) -> None:
+        for grant_id, store in list(self._grant_stores.items()):
+            if not store.directory.exists():
+                self._grant_stores.pop(grant_id, None)
+        self._grant_stores_max = 2 * len(self._grant_stores)
 
     def find(self, digest: str) -> int | None:
         """Returns an upload's size and resets its expiry, or returns None if it is missing."""
@@ -148,6 +199,11 @@ class UploadStore:
         listed = "\0".join(f"{name}/{files[name]}" for name in sorted(files))
         entry_dir = self.directory / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
         data = {name: self.link_as(digest, "") for name, digest in files.items()}
+        if self._grant_id:
+            with self._quota_lock:
+                if not entry_dir.exists():
+                    self.check_room(len(files) * _LINK_BYTES)
+                    self._count(entry_dir.name, len(files) * _LINK_BYTES)
         try:
             with _locked(self.directory):
                 (entry_dir / _LINKS_DIR).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -169,7 +225,9 @@ class UploadStore:
         with self._quota_lock:
             self.check(digest, size)
             try:
-                writer = UploadWriter(self.directory, digest, size, self._on_closed)
+                writer = UploadWriter(
+                    self.directory, digest, size, self._on_closed, is_tenant=bool(self._grant_id)
+                )
             except OSError as error:
                 raise _storage_error(self.directory, error) from error
             self._writers[writer] = size
@@ -178,9 +236,13 @@ class UploadStore:
     def _on_closed(self, writer: UploadWriter, stored_digest: str) -> None:
         with self._quota_lock:
             size = self._writers.pop(writer, 0)
-            if stored_digest and stored_digest not in self._sizes:
-                self._sizes[stored_digest] = size
-                self._stored_bytes += size
+            if stored_digest:
+                self._count(stored_digest, size)
+
+    def _count(self, digest: str, size: int) -> None:
+        if digest not in self._sizes:
+            self._sizes[digest] = size
+            self._stored_bytes += size
 
     def check(self, digest: str, size: int) -> None:
         """Raises `UploadError` (MX2022) if the digest is malformed or the file would not fit."""
@@ -194,37 +256,61 @@ class UploadStore:
                 f"{size_text(self._file_bytes_max)})",
                 hint="copy the file to the node's machine and use its path there",
             )
+        self.check_room(size)
+
+    def check_room(self, size: int) -> None:
+        """Raises `InsufficientStorage` (MX2022) unless one more file of this size would fit."""
         try:
-            self.directory.mkdir(mode=0o700, exist_ok=True)
+            with self._quota_lock:
+                self._create()
+                if self._scanned is None or not self._fits(size):
+                    self._refresh()
+                used, limit, fits = self._usage(), self._limit(), self._fits(size)
             disk = os.statvfs(self.directory)
-            files, used_bytes = self._usage(size)
         except OSError as error:
             raise _storage_error(self.directory, error) from error
-        if size > disk.f_bavail * disk.f_frsize:
+        if not self._grant_id and size > disk.f_bavail * disk.f_frsize:
             raise _storage_error(self.directory, OSError(errno.ENOSPC, ""))
-        if not self._fits(files, used_bytes + size):
+        if not fits:
+            owner = f"grant {self._grant_id}" if self._grant_id else "the node"
             raise InsufficientStorage(
-                f"upload quota exceeded: the node stores {files:,} files totalling "
-                f"{used_bytes:,} bytes (maximum {FILES_MAX:,} files and "
-                f"{size_text(self._bytes_max)})",
+                f"upload quota exceeded: {owner} stores "
+                f"{quota_text(used, limit, Usage(FILES_MAX, self._bytes_max))}",
                 hint="wait an hour for unused uploads to expire; run `maxwell ps` to see which "
                 "processes still need theirs",
             )
 
-    def _fits(self, files: int, total_bytes: int) -> bool:
-        return files < FILES_MAX and total_bytes <= self._bytes_max
+    def _create(self) -> None:
+        if self.directory.is_dir():
+            return
+        parents = (self.directory.parents[1], self.directory.parent) if self._grant_id else ()
+        for directory in (*parents, self.directory):
+            directory.mkdir(mode=0o700, exist_ok=True)
+            sync_path(directory.parent)
+        self._scanned = None
 
-    def _usage(self, size: int) -> tuple[int, int]:
-        """Returns the files and bytes in use. Reads the store again only before a rejection."""
-        with self._quota_lock:
-            writers, pending_bytes = len(self._writers), sum(self._writers.values())
-            fits = self._fits(len(self._sizes) + writers, self._stored_bytes + pending_bytes + size)
-            status = self.directory.stat()
-            version = (status.st_mtime_ns, status.st_nlink)
-            if self._scanned is None or not (fits or version == self._scanned):
-                self._sizes, self._scanned = self._scan(), version
-                self._stored_bytes = sum(self._sizes.values())
-            return len(self._sizes) + writers, self._stored_bytes + pending_bytes
+    def _usage(self) -> Usage:
+        pending_bytes = sum(self._writers.values())
+        return Usage(len(self._sizes) + len(self._writers), self._stored_bytes + pending_bytes)
+
+    def _limit(self) -> Usage:
+        quota = Usage(FILES_MAX, self._bytes_max)
+        if not self._grant_id:
+            return quota
+        return tenant_limit(self.directory, Usage(len(self._sizes), self._stored_bytes), quota)
+
+    def _fits(self, size: int) -> bool:
+        used, limit = self._usage(), self._limit()
+        return used.files < limit.files and used.size_bytes + size <= limit.size_bytes
+
+    def _refresh(self) -> None:
+        """Reads the store, unless no sweep has deleted anything since the last time."""
+        version = b""
+        with _locked(self.directory), suppress(FileNotFoundError):
+            version = self._swept.read_bytes() or secrets.token_bytes()  # Empty on a full disk.
+        if version != self._scanned:
+            self._sizes, self._scanned = self._scan(), version
+            self._stored_bytes = sum(self._sizes.values())
 
     def add_pinned(self, path: Path) -> str:
         """Stores and pins a copy of a local file, and returns its SHA-256.
@@ -235,12 +321,21 @@ class UploadStore:
         digest, size = digest_and_size(path)
         self.discard_if_corrupt(digest)
         if self.find(digest) is None:
-            with self.receive(digest, size) as writer:
-                for block in UploadFile(path, size).blocks():
-                    writer.write(block)
-                writer.finish()
+            self._add(digest, UploadFile(path, size))
         self.pin([digest])
         return digest
+
+    def copy_from(self, source: UploadStore, digests: Iterable[str]) -> None:
+        """Copies the missing files that `source` has; raises `UploadError` (MX2022) if full."""
+        for digest in digests:
+            if self.find(digest) is None and (size := source.find(digest)) is not None:
+                self._add(digest, UploadFile(source.link_as(digest, ""), size))
+
+    def _add(self, digest: str, file: UploadFile) -> None:
+        with self.receive(digest, file.size) as writer:
+            for block in file.blocks():
+                writer.write(block)
+            writer.finish()
 
     def discard_if_corrupt(self, digest: str) -> None:
         """Deletes a stored file whose content no longer matches its SHA-256."""
@@ -301,31 +396,52 @@ class UploadStore:
         Args:
             digests: the files that local processes need; see `digests_of`.
         """
+        if not (self.directory.exists() or self._grants.exists()):
+            return
+        age_s = read_clock(self.directory.parent, self.clock).age_s
+        self._sweep(digests, age_s)
+        for store in self._stored_grants():
+            with suppress(FileNotFoundError):  # Its grant has just ended.
+                store._sweep(digests, age_s)
+
+    def _sweep(self, needed: Collection[str], age_s: Callable[[float], float]) -> None:
+        prefix = self._grant_id and f"{self._grant_id}/{UPLOADS_DIR}/"
         with _locked(self.directory):
-            recent = self._recent()
-            for directory in self._directories():
-                is_needed = directory.name in digests or (self._pins / directory.name).exists()
-                if not is_needed and directory.name not in recent:
-                    shutil.rmtree(directory.path, ignore_errors=True)
+            unused = [
+                entry
+                for entry in self._directories()
+                if prefix + entry.name not in needed
+                and not (self._pins / entry.name).exists()
+                and age_s(entry.stat().st_mtime) > RETENTION_S
+            ]
+            for entry in unused:
+                shutil.rmtree(entry.path, ignore_errors=True)
+            if unused:
+                with suppress(OSError):
+                    self._swept.write_text(secrets.token_hex())
 
     def remove_partial(self) -> None:
         """Deletes partial uploads left by a crashed API process."""
-        for part in self.directory.glob(f"*{_PART}"):
-            part.unlink(missing_ok=True)
+        for store in (self, *self._stored_grants()):
+            for part in store.directory.glob(f"*{_PART}"):
+                part.unlink(missing_ok=True)
 
     def digests_of(self, processes: Iterable[ProcessConfig]) -> set[str]:
-        """Returns the digests of uploads that the processes use as modules or inputs."""
-        files = (
-            file
+        """Returns the uploads that the processes use as modules or inputs.
+
+        The operator's are named by their digest, and a grant's by `ID/uploads/DIGEST`.
+        """
+        files = {
+            os.fspath(file)
             for process in processes
             for file in (process.module, process.stdin, *(entry.host for entry in process.dirs))
             if file
-        )
-        start = f"{self.directory}/"
+        }
         return {
-            os.fspath(file).removeprefix(start).partition("/")[0]
+            "/".join(file.removeprefix(start).split("/")[:parts])
+            for start, parts in ((f"{self.directory}/", 1), (f"{self._grants}/", 3))
             for file in files
-            if os.fspath(file).startswith(start)
+            if file.startswith(start)
         }
 
     def strip_store_paths(self, text: str) -> str:
@@ -344,6 +460,7 @@ class UploadStore:
     def _scan(self) -> dict[str, int]:
         """Returns the size of every stored file, by its digest or else its path."""
         found: dict[int, tuple[str, int]] = {}
+        linked: dict[str, int] = {}
         with _locked(self.directory):
             for directory in self._directories():
                 try:
@@ -351,16 +468,20 @@ class UploadStore:
                     found[status.st_ino] = (directory.name, status.st_size)
                 except FileNotFoundError:
                     # Hard links created by `link_directory` can outlive the original uploads.
-                    for link in Path(directory.path).glob(f"{_LINKS_DIR}/*"):
+                    links = list(Path(directory.path).glob(f"{_LINKS_DIR}/*"))
+                    if self._grant_id:
+                        linked[directory.name] = len(links) * _LINK_BYTES
+                    for link in links:
                         status = link.stat()
                         found.setdefault(status.st_ino, (str(link), status.st_size))
-        return dict(found.values())
+        return dict(found.values()) | linked
 
 
 class UploadWriter:
     """An upload in progress, with an expected digest and size. Discarded unless finished.
 
-    `on_closed` receives the writer, and the digest if the file was stored.
+    `on_closed` receives the writer, and the digest if the file was stored. If `is_tenant`, it fails
+    once other writers have left only the operator's reserve.
 
     Raises:
         OSError: the temporary file cannot be created.
@@ -372,7 +493,10 @@ class UploadWriter:
         digest: str,
         size: int,
         on_closed: Callable[[UploadWriter, str], None],
+        *,
+        is_tenant: bool,
     ) -> None:
+        self._is_tenant = is_tenant
         self._on_closed = on_closed
         self._directory = directory
         self._digest = digest
@@ -398,6 +522,8 @@ class UploadWriter:
         if self._length > self._size:
             return  # `finish` reports the size mismatch.
         try:
+            if self._is_tenant and tenant_space(self._directory).size_bytes < len(data):
+                raise OSError(errno.ENOSPC, "")
             left = memoryview(data)
             while left:
                 left = left[self._file.write(left) :]
@@ -430,6 +556,15 @@ class UploadWriter:
                 sync_path(directory)
         except OSError as error:
             raise _storage_error(self._directory, error) from error
+
+
+def quota_text(used: Usage, limit: Usage, quota: Usage) -> str:
+    """Describes an owner's usage and its limit, which is below `quota` on a nearly full disk."""
+    why = "" if limit == quota else ", because the node's disk is nearly full"
+    return (
+        f"{used.files:,} files totalling {used.size_bytes:,} bytes (maximum {limit.files:,} files "
+        f"and {size_text(limit.size_bytes)}{why})"
+    )
 
 
 def display_name(module: str) -> str:

@@ -2,7 +2,8 @@
 
 `workdirs/OWNER-RANDOM/files` is a job's directory, and `manifest.json` beside it records what was
 uploaded, so that only changes are downloaded. The API process creates directories, and the engine
-deletes those that no process has used for a day. All methods block on disk I/O.
+deletes those that no process has used for a day, or whose grant has ended. All methods block on
+disk I/O.
 """
 
 from __future__ import annotations
@@ -17,19 +18,28 @@ import tarfile
 import tempfile
 import threading
 from contextlib import suppress
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
 from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
-from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, UploadError
+from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, UploadError, quota_text
 from maxwell.errors import NodeError
 from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
 from maxwell.util.archive.skipped_paths import SkippedPaths
-from maxwell.util.archive.untrusted import check_archive
+from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
 from maxwell.util.clock import SYSTEM_CLOCK
-from maxwell.util.directory_quota import DIRECTORY_OVERHEAD_BYTES, QUOTA_BYTES, owner_bytes
+from maxwell.util.directory_quota import (
+    DIRECTORY_OVERHEAD_BYTES,
+    QUOTA_BYTES,
+    QUOTA_FILES,
+    Usage,
+    measure,
+    owner_of,
+    total_usage,
+)
+from maxwell.util.tenant_space import tenant_limit, tenant_space
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import (
     DAMAGED,
@@ -47,13 +57,20 @@ if TYPE_CHECKING:
     from maxwell.util.archive.directory_walk import TreeEntry
     from maxwell.util.clock import Clock
 
-WORK_DIRECTORIES_DIR: Final = "workdirs"
+OPERATOR: Final = "operator"
+"""The owner of the directories that no grant pays for."""
 FREE_BYTES_MIN: Final = 256 << 20
 """The disk space that uploads and downloads must leave for the node's database."""
 RETENTION_S: Final = 86_400
 """How long a directory is retained after its last process has exited."""
 _FILES: Final = "files"
 _MANIFEST: Final = "manifest.json"
+
+
+class _Measurement(NamedTuple):
+    version: tuple[int, int]
+    """Changes when a job's results arrive; see `mark_changed`."""
+    usage: Usage
 
 
 class WorkDirectories:
@@ -63,6 +80,10 @@ class WorkDirectories:
         self._root = root
         self._clock = clock
         self._lock = threading.Lock()
+        self._measured: dict[str, dict[str, _Measurement | None]] | None = None
+        """The directories of each owner. Only this object creates them."""
+        self._archives: list[tuple[str, IO[bytes], int]] = []
+        """The owner, file and size of each download that may still be in progress."""
 
     def path(self, directory_id: str) -> Path:
         """Returns the path in which a job runs."""
@@ -72,7 +93,7 @@ class WorkDirectories:
         """Extracts an untrusted archive into a new directory, and returns the directory's ID.
 
         Args:
-            owner: the ID of the grant whose quota applies, or another alphanumeric string.
+            owner: the ID of the grant whose quota applies, or `OPERATOR`.
             archive: a tar file, or None for an empty directory.
             exclude: the job's patterns, which the client applies when it downloads the results.
 
@@ -84,7 +105,8 @@ class WorkDirectories:
             with self._lock:
                 self._root.mkdir(mode=0o700, exist_ok=True)
                 size = 0 if archive is None else check_archive(archive, DIRECTORY_BYTES_MAX)
-                self._check_quota(directory_id, size)
+                self._check_quota(owner, size)
+                self._owned_by(owner)[directory_id] = None
                 self._fill(self.path(directory_id), archive, exclude)
         except (OSError, tarfile.TarError) as error:
             self.remove(directory_id)
@@ -135,7 +157,10 @@ class WorkDirectories:
             is_same = before.get(entry.path) == list(manifest_entry(entry))
             return is_same and not stat.S_ISDIR(entry.status.st_mode)
 
-        bytes_max = min(BYTES_MAX, shutil.disk_usage(self._root).free - FREE_BYTES_MIN)
+        owner, free_bytes = owner_of(directory_id), shutil.disk_usage(self._root).free
+        bytes_max = min(BYTES_MAX, free_bytes - FREE_BYTES_MIN)
+        if owner != OPERATOR:  # A download frees space, so it may borrow half of the reserve.
+            bytes_max = min(bytes_max, (free_bytes + tenant_space(self._root).size_bytes) // 2)
         out = tempfile.TemporaryFile(dir=self._root)  # noqa: SIM115 - the caller closes it
         try:
             skipped = write_archive(
@@ -150,6 +175,9 @@ class WorkDirectories:
                 "; ".join(skipped.warnings("failed to archive the results")),
                 hint="ask the node's owner to free some disk space",
             )
+        with self._lock:
+            self._archives = [entry for entry in self._archives if not entry[1].closed]
+            self._archives.append((owner, out, out.seek(0, os.SEEK_END)))
         out.seek(0)
         return out
 
@@ -157,6 +185,12 @@ class WorkDirectories:
         """Deletes a directory if it exists."""
         assert directory_id, "BUG: an empty ID would select all directories"
         remove_tree(self._root / directory_id)
+
+    def remove_owners(self, owners: Collection[str], kept: Collection[str]) -> None:
+        """Deletes the directories of some owners, except those in `kept`."""
+        for path in self._root.glob("*-*"):
+            if owner_of(path.name) in owners and path.name not in kept:
+                remove_tree(path)
 
     def sweep(self, in_use: Collection[str]) -> None:
         """Deletes expired directories, and restarts the retention period of those in use."""
@@ -168,12 +202,43 @@ class WorkDirectories:
                 elif clock.age_s(path.stat().st_mtime) > RETENTION_S:
                     remove_tree(path)
 
-    def _check_quota(self, directory_id: str, size: int) -> None:
-        used = owner_bytes(self.path(directory_id))
-        if used + size + DIRECTORY_OVERHEAD_BYTES > QUOTA_BYTES:
+    def _owned_by(self, owner: str) -> dict[str, _Measurement | None]:
+        if self._measured is None:
+            self._measured = {}
+            for path in self._root.glob("*-*"):
+                self._measured.setdefault(owner_of(path.name), {})[path.name] = None
+        return self._measured.setdefault(owner, {})
+
+    def _usage(self, owner: str) -> Usage:
+        """Returns what an owner stores, and reads only the directories that have changed."""
+        parts = [
+            Usage(1, size) for by, out, size in self._archives if by == owner and not out.closed
+        ]
+        owned = self._owned_by(owner)
+        for directory_id, known in list(owned.items()):
+            files = self.path(directory_id)
+            try:
+                version = (files.parent.stat().st_mtime_ns, files.stat().st_ctime_ns)
+            except FileNotFoundError:
+                del owned[directory_id]
+                continue
+            is_current = known is not None and known.version == version
+            usage = known.usage if known and is_current else measure(files.parent)
+            owned[directory_id] = _Measurement(version, usage)
+            parts.append(usage)
+        return total_usage(parts)
+
+    def _check_quota(self, owner: str, size: int) -> None:
+        used, quota = self._usage(owner), Usage(QUOTA_FILES, QUOTA_BYTES)
+        limit = quota if owner == OPERATOR else tenant_limit(self._root, used, quota)
+        # The new entries are counted from the next submission on, but must fit on the disk.
+        has_inodes = owner == OPERATOR or size // ENTRY_BYTES <= tenant_space(self._root).files
+        needed_bytes = used.size_bytes + size + DIRECTORY_OVERHEAD_BYTES
+        if needed_bytes > limit.size_bytes or used.files >= limit.files or not has_inodes:
+            whose = "" if owner == OPERATOR else f" of grant {owner}"
             raise InsufficientStorage(
-                f"directory quota exceeded: earlier jobs use {size_text(used)} (maximum "
-                f"{size_text(QUOTA_BYTES)})",
+                f"directory quota exceeded: earlier jobs{whose} use "
+                f"{quota_text(used, limit, quota)}",
                 hint="free their space with `maxwell wait NAME --download DIR`, or wait a day for "
                 "them to expire",
             )

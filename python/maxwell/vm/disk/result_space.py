@@ -8,11 +8,14 @@ import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.directory_quota import QUOTA_BYTES, QUOTA_FILES, Usage, mark_changed, owner_usage
+from maxwell.util.tenant_space import tenant_limit, tenant_space
+
 if TYPE_CHECKING:
     from maxwell.vm.spec import Share
 
 _UPLOAD_ROOM_BYTES: Final = 1 << 30
-"""256 MiB each for the node's database, an archive, its extracted files and their results."""
+"""What results beyond a quota leave for other tenants, in addition to the operator's reserve."""
 _BLOCK_BYTES: Final = 4_096
 
 
@@ -21,21 +24,22 @@ class ResultSpace:
 
     def __init__(self, share: Share) -> None:
         self._share = share
-        self._quota_left_bytes: int | None = None
+        self._used: Usage | None = None
 
     def add_entry(self, size: int) -> None:
         """Counts a new entry; raises `OSError` unless its content of `size` bytes would fit."""
         self._check(size)
-        self._count(_BLOCK_BYTES)
+        self._count(1, _BLOCK_BYTES)
 
     def add_content(self, size: int) -> None:
         """Counts a write; raises `OSError` if other jobs have taken the space meanwhile."""
         self._check(size)
-        self._count(size)
+        self._count(0, size)
 
     def reset(self) -> None:
-        """Forgets the tenant's usage, which can change before the next change set."""
-        self._quota_left_bytes = None
+        """Ends a change set, after which the tenant's usage must be measured again."""
+        self._used = None
+        mark_changed(Path(self._share.host))
 
     def _check(self, size: int) -> None:
         share = self._share
@@ -44,16 +48,18 @@ class ResultSpace:
         free_bytes = shutil.disk_usage(share.host).free - size
         if free_bytes < share.free_bytes_min:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        if share.has_quota and free_bytes < _UPLOAD_ROOM_BYTES and size > self._quota_left():
+        if not share.has_quota:
+            return
+        space = tenant_space(share.host)
+        is_low = space.size_bytes - size < _UPLOAD_ROOM_BYTES or space.files < QUOTA_FILES
+        if is_low and not self._is_within_quota(size):
             raise OSError(errno.EDQUOT, "over the directory quota, and the node is low on space")
 
-    def _count(self, size: int) -> None:
-        if self._quota_left_bytes is not None:
-            self._quota_left_bytes -= size
+    def _count(self, files: int, size: int) -> None:
+        if self._used is not None:
+            self._used = Usage(self._used.files + files, self._used.size_bytes + size)
 
-    def _quota_left(self) -> int:
-        if self._quota_left_bytes is None:
-            from maxwell.util.directory_quota import QUOTA_BYTES, owner_bytes
-
-            self._quota_left_bytes = QUOTA_BYTES - owner_bytes(Path(self._share.host))
-        return self._quota_left_bytes
+    def _is_within_quota(self, size: int) -> bool:
+        used = self._used = self._used or owner_usage(Path(self._share.host))
+        limit = tenant_limit(self._share.host, used, Usage(QUOTA_FILES, QUOTA_BYTES))
+        return used.files < limit.files and used.size_bytes + size <= limit.size_bytes

@@ -1,0 +1,78 @@
+"""Limits the batches and task lists that a node stores, separately for the operator and grants."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ConfigError
+from maxwell.grants.token import PREFIX, grant_of
+from maxwell.util.user_file_io import size_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from maxwell.api.models import Process
+
+GRANT_BATCHES_MAX: Final = 100
+"""Maximum number of one grant's unfinished batches."""
+GRANT_TASK_BYTES_MAX: Final = 128 << 20
+"""Maximum total size of their task lists."""
+ALL_GRANTS_BATCHES_MAX: Final = 10_000
+"""Maximum number of unfinished batches of all grants, which keeps the list of jobs bounded."""
+_RESULT_BYTES: Final = 256
+
+
+def check_grant_batches(grant: str, stored_bytes: Sequence[int], new_bytes: int) -> None:
+    """Raises `ConfigError` (MX2022) unless a grant has room for another batch.
+
+    Args:
+        grant: the root grant's account.
+        stored_bytes: the size of the task list of each of its unfinished batches.
+        new_bytes: the size of the new task list.
+    """
+    count, used_bytes = len(stored_bytes), sum(stored_bytes)
+    if count >= GRANT_BATCHES_MAX or used_bytes + new_bytes > GRANT_TASK_BYTES_MAX:
+        raise ConfigError(
+            f"batch quota exceeded: grant {grant.removeprefix(PREFIX)} has {count:,} unfinished "
+            f"batches with task lists totalling {used_bytes:,} bytes (maximum "
+            f"{GRANT_BATCHES_MAX:,} batches and {size_text(GRANT_TASK_BYTES_MAX)})",
+            code="MX2022",
+            hint="wait for a batch to finish, or end one with `maxwell kill`",
+        )
+
+
+def evicted_batches(finished: Iterable[Process], count_max: int, bytes_max: int) -> list[str]:
+    """Returns the finished batches, given oldest first, that exceed what a node retains.
+
+    The limits apply separately to the operator's and the grants' batches, and to adopted results,
+    which name their node and have no task list.
+    """
+    pools: dict[tuple[bool, bool], list[Process]] = {}
+    for status in finished:
+        pools.setdefault((bool(status.node), bool(grant_of(status.account))), []).append(status)
+    evicted: list[str] = []
+    for pool in pools.values():
+        names = set(_excess([(status, 1) for status in pool], count_max))
+        sizes = [
+            (status, status.batch.task_bytes + status.batch.count * _RESULT_BYTES)
+            for status in pool
+            if status.batch and not status.node and status.name not in names
+        ]
+        evicted += [*sorted(names), *_excess(sizes, bytes_max)]
+    return evicted
+
+
+def _excess(sizes: list[tuple[Process, int]], total_max: int) -> Iterator[str]:
+    """Yields the oldest batch of the owner that stores the most, until the rest fit."""
+    if sum(size for _, size in sizes) <= total_max:
+        return
+    used, queues = Counter[str](), dict[str, deque[tuple[str, int]]]()
+    for status, size in sizes:
+        used[grant_of(status.account)] += size
+        queues.setdefault(grant_of(status.account), deque()).append((status.name, size))
+    while used.total() > total_max:
+        ((owner, _),) = used.most_common(1)
+        name, size = queues[owner].popleft()
+        used[owner] -= size
+        yield name

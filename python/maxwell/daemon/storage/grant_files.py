@@ -1,0 +1,28 @@
+"""Deletes the files that grant holders have stored. All functions block on disk I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadStore
+from maxwell.daemon.storage.work_directories import WorkDirectories
+from maxwell.util.directory_quota import WORK_DIRECTORIES_DIR
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from pathlib import Path
+
+    from maxwell.util.clock import Clock
+
+
+def free_grant_files(state: Path, grant_ids: Collection[str], clock: Clock) -> None:
+    """Deletes the uploads and directories of grants that have ended and have no jobs left.
+
+    A directory stays for as long as a kept disk holds results that belong in it.
+    """
+    from maxwell.vm.kept_disks import kept_disks
+
+    UploadStore(state / UPLOADS_DIR, clock).remove_grants(grant_ids)
+    if (root := state / WORK_DIRECTORIES_DIR).exists():
+        kept = {disk.owner.upload for disk in kept_disks()}
+        WorkDirectories(root, clock).remove_owners(grant_ids, kept)
