@@ -13,7 +13,7 @@ import traceback
 from collections import Counter
 from typing import NamedTuple
 
-from simulation.seeds import EXPECTED_FAILURES, run_seed
+from simulation.seeds import run_seed
 from simulation.world import ViolationError, World
 
 
@@ -23,11 +23,10 @@ class Outcome(NamedTuple):
     failure: str
     totals: Counter
     faults: Counter
-    expected: Counter
 
 
 def simulate(seed, on_note=None):
-    world, failure = World(seed, tolerated=EXPECTED_FAILURES, on_note=on_note), ""
+    world, failure = World(seed, on_note=on_note), ""
     try:
         world.run(run_seed)
     except ViolationError as error:
@@ -42,7 +41,7 @@ def simulate(seed, on_note=None):
         faults=world.counts.total(),
         seconds=world.loop.time(),
     )
-    return Outcome(seed, world.digest, failure, totals, world.counts, Counter([*world.expected]))
+    return Outcome(seed, world.digest, failure, totals, world.counts)
 
 
 def parse_seeds(text):
@@ -81,11 +80,10 @@ def main():
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     gc.freeze()
     digest, failed, count = hashlib.sha256(), [], len(arguments.seeds)
-    totals, faults, expected = Counter(), Counter(), Counter()
+    totals, faults = Counter(), Counter()
     for outcome in outcomes(arguments.seeds, arguments.workers):
         digest.update(outcome.digest.encode())
         totals, faults = totals + outcome.totals, faults + outcome.faults
-        expected += outcome.expected
         if outcome.failure:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed} failed: {outcome.failure}", flush=True)
@@ -95,8 +93,6 @@ def main():
         f"{totals['seconds'] / count:.0f} simulated seconds"
     )
     print("faults:", ", ".join(f"{kind} {n}" for kind, n in sorted(faults.items())))
-    for kind, seeds in sorted(expected.items()):
-        print(f"expected failure in {seeds} of the seeds: {kind} ({EXPECTED_FAILURES[kind]})")
     if failed:
         print(f"failed seeds: {','.join(map(str, failed))}; trace: make simulate SEEDS={failed[0]}")
     print(f"seeds: {count - len(failed)} passed, {len(failed)} failed")

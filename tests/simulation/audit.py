@@ -22,6 +22,8 @@ class Audit:
 
     def __init__(self, world):
         self._world = world
+        self.drained = set()
+        """The nodes whose drain has succeeded, until a request to undo it is sent."""
         self._accounts = {}
         """The funds of each account that has no income, by its home and name."""
         self._totals, self._daily_limits = {}, {}
@@ -142,7 +144,7 @@ class Audit:
             submitted.answer != "rejected", "rejected job runs", lambda: f"{attempt} started"
         )
         self._require(
-            not (earlier and submitted.is_kill_confirmed),
+            is_stopping or not (submitted.is_kill_confirmed or job.is_kill_confirmed),
             "killed job runs again",
             lambda: f"{attempt} started",
         )
@@ -160,6 +162,13 @@ class Audit:
             attempt is job.attempts[-1] and not attempt.is_superseded,
             "one attempt at a time",
             lambda: f"{attempt} runs although {job.attempts[-1]} has started",
+        )
+        self._require(
+            not job.is_pause_confirmed
+            or (job.batch or job).is_killed  # It handles the signal.
+            or self._world.nats.has_rolled_back,
+            "paused job runs",
+            lambda: f"{attempt} runs",
         )
         if (limit_uj := job.energy_max_uj) is not None:
             used_uj = sum(map(_energy_uj, job.attempts))
@@ -210,6 +219,12 @@ class Audit:
         row = row_versions.decode_job(data)
         job = next((job for job in self._world.all_jobs() if job.name == row.name), None)
         if job is not None:
+            is_claim = row.state == "reserved" and row.fence > job.stored_fence
+            self._require(
+                not (is_claim and row.node in self.drained) or self._world.nats.has_rolled_back,
+                "drained node takes a job",
+                lambda: f"node {row.node} has claimed {job.name}",
+            )
             job.stored_fence = row.fence
         if job is not None and row.state == "ended" and not row.superseded_on:
             result = row.node, row.pid

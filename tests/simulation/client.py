@@ -84,7 +84,13 @@ class Client:
         return {node.name: node for node in await self.ask(node_api_models.nodes())}
 
     async def drain(self, *, on=True):
-        return await self.ask(node_api_models.drain(self._node.name, on=on))
+        drained = self._node.world.audit.drained
+        if not on:
+            drained.discard(self._node.name)
+        status = await self.ask(node_api_models.drain(self._node.name, on=on))
+        if on:
+            drained.add(self._node.name)
+        return status
 
     async def remove(self, node):
         return await self.ask(node_api_models.remove(node.name))

@@ -24,6 +24,10 @@ class Job:
         stored_result: the node and pid of the attempt whose exit ended its row in NATS.
         is_killed: whether a request to kill it has been sent.
         is_kill_confirmed: whether such a request has succeeded.
+        is_pause_sent: whether a request to pause it has been sent.
+        is_pause_confirmed: whether such a request has succeeded, and no resume can follow it.
+        resumes: the number of requests to resume it that have succeeded.
+        open_resumes: the number of the others.
         scripts: replaces `script` for some jobs of a batch, by index.
         members: the jobs of a batch that have started, by index.
     """
@@ -36,6 +40,8 @@ class Job:
         self.attempts, self.members, self.scripts = [], {}, {}
         self.answer = self.result = self.stored_result = None
         self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
+        self.is_pause_sent = self.is_pause_confirmed = False
+        self.resumes = self.open_resumes = 0
         self.has_stored_success, self.stored_fence = False, 0
         self.token = grant.token if grant else ""
 

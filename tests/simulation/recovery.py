@@ -79,6 +79,9 @@ async def _unfinished(world):
 
 
 async def _have_jobs_ended(world, nodes):
+    for job in world.jobs.values():
+        if job.is_pause_sent and not job.is_over:  # Even a pause that failed may take effect.
+            await attempted(world.resume(job, nodes[0] if job.home.is_destroyed else job.home))
     if any(node.daemon.engine.processes.current for node in nodes):
         return False
     for job in world.jobs.values():

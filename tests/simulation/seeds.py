@@ -11,8 +11,6 @@ from simulation.recovery import close_books, eventually, recover, settle
 from simulation.workload import Workload
 from simulation.world import MIDDAY_S, J, attempted
 
-EXPECTED_FAILURES = {"killed job runs again": "an acknowledged kill is not stored"}
-"""The invariants that are known not to hold; see `test_expected_failures.py`."""
 TAKEOVER_S = 35
 MOMENTS = (
     r"(\w) stores \S+ at \d+: waiting",
@@ -38,7 +36,9 @@ async def run_seed(world):
 async def _set_up(world):
     rng = world.rng
     size = rng.choice((1, 2, 2, 2, 2, 3, 3, 3, 4))
-    supply = rng.choice([None, {}, {"power": "40 W"}, {"budget": "100 kJ"}, {"budget": "100 kJ"}])
+    supply = rng.choice([{}, {"power": "40 W"}, {"budget": "100 kJ"}, {"budget": "100 kJ"}])
+    if world.seed % 2:
+        supply = None  # Default options, and only default accounts.
     cells = {} if supply is None else {"cells": rng.choice((1, 1, 2, 4))}
     world.unix_s = MIDDAY_S + rng.choice((0, 0, 43_200 - rng.uniform(5, 30)))
     world.note(f"configuration: {size} nodes, {supply}, {cells}")
@@ -46,6 +46,10 @@ async def _set_up(world):
     for node in nodes:
         node.compile_s = rng.choice((0.02, 0.02, 0.02, 2))
     accounts = {}
+    for node in nodes if supply is None else ():
+        if rng.random() < 0.25:
+            await node.client.ask(requests.limit_account("default", "0.1 USD/day"))
+            world.audit.on_daily_limit(node, "default", 100_000)
     for node in () if supply is None else nodes:
         name = accounts[node] = f"lab-{node.name}"
         limit = rng.choice((None, None, None, "0.1 USD/day"))

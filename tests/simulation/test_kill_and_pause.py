@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from maxwell.client import requests
 from simulation.machine.programs import Script
 from simulation.scenario import simulated
@@ -12,7 +14,11 @@ from simulation.steps import (
     drain,
     drained,
     funded_cluster,
+    join,
+    refused,
+    running,
     status_when,
+    stored_rows,
     submit_as,
     why,
 )
@@ -72,3 +78,116 @@ async def test_queued_job_is_paused_and_resumed_through_any_node(world):
     assert (status.state, status.paused_by_user, job.attempts) == ("pending", True, [])
     await a.client.ask(requests.resume("job"))
     assert (await world.wait(job)).outcome == "finished"
+
+
+STUBBORN = IDLE._replace(ignores_sigterm=True)
+
+
+async def job_on_peer(world, script=STUBBORN, **terms):
+    """Returns nodes a and b with default options, and a job of a that runs on b."""
+    a, b = await world.cluster("a", "b")
+    async with drained(a):
+        job = await world.submit(a, "job", script, kind="carried", restart="lost", **terms)
+        await world.until(lambda: running(world))
+    await asyncio.sleep(2)
+    return a, b, job
+
+
+@pytest.mark.parametrize("via", ["a", "b"])
+@pytest.mark.parametrize("fault", ["destroy", "crash", "crash_api", "lose_power"])
+@simulated
+async def test_kill_survives_a_fault_in_the_grace_period(world, fault, via):
+    a, b, job = await job_on_peer(world)
+    await world.kill(job, via=world.nodes[via])
+    assert running(world) == {"job": "b"}
+    getattr(b, fault)()
+    await b.start()
+    assert (await world.wait(job, via=a)).outcome == "killed"
+    await asyncio.sleep(45)
+    assert (len(job.attempts), running(world)) == (1, {})
+
+
+@pytest.mark.parametrize("outage_s", [8, 40])
+@simulated
+async def test_kill_reaches_a_node_that_was_cut_off(world, outage_s):
+    a, _, job = await job_on_peer(world)
+    world.nats.partition("b")
+    await world.kill(job, via=a)
+    await asyncio.sleep(outage_s)
+    world.nats.heal("b")
+    assert (await world.wait(job)).outcome == "killed"
+    await asyncio.sleep(30)
+    assert (len(job.attempts), running(world)) == (1, {})
+
+
+@pytest.mark.parametrize(("fault", "code"), [("partition", "MX2030"), ("full", "MX2034")])
+@pytest.mark.parametrize("command", ["kill", "pause"])
+@simulated
+async def test_command_that_only_took_effect_locally_fails(world, command, fault, code):
+    _, b, job = await job_on_peer(world)
+    if fault == "full":
+        world.nats.is_full = True
+    else:
+        world.nats.partition("b")
+    with refused(code, "on node b only"):
+        await getattr(world, command)(job, via=b)
+    world.nats.clear_faults()
+    await asyncio.sleep(40)
+    status = await world.status(job)
+    assert status.outcome == "killed" if command == "kill" else status.paused_by_user
+
+
+@simulated
+async def test_pause_and_resume_survive_the_loss_of_the_node(world):
+    a, b, job = await job_on_peer(world, SPIN)
+    world.nats.delay("b", outbound_s=0.5)
+    await world.pause(job, via=b)
+    assert stored_rows(world)["job"].is_paused
+    b.crash()
+    world.nats.delay("b")
+    await asyncio.sleep(40)
+    status = await world.status(job)
+    assert (status.node, status.paused_by_user) == ("a", True)
+    await join(b)
+    assert running(world) == {}
+    await world.resume(job, via=a)
+    assert not stored_rows(world)["job"].is_paused
+
+
+@pytest.mark.parametrize("lost", ["a", "b"])
+@simulated
+async def test_kill_of_a_batch_survives_the_loss_of_either_node(world, lost):
+    a, _ = await world.cluster("a", "b", cells=1)
+    terms = {"kind": "carried", "restart": "lost", "count": 50, "parallel": 4}
+    batch = await world.submit(a, "many", STUBBORN, **terms)
+    await world.until(lambda: {*running(world).values()} == {"a", "b"})
+    await world.kill(batch)
+    world.nodes[lost].destroy()
+    await asyncio.sleep(60)
+    assert (await world.wait(batch, via=world.survivors[0])).batch.cancelled
+    assert running(world) == {}
+
+
+@simulated
+async def test_kill_without_nats_fails_for_a_spread_batch_but_not_for_a_pinned_one(world):
+    a, _ = await world.cluster("a", "b")
+    spread = await world.submit(a, "spread", IDLE, kind="carried", count=9, parallel=2)
+    pinned = await world.submit(a, "pinned", IDLE, kind="command", count=9, parallel=2)
+    await asyncio.sleep(2)
+    world.nats.partition("a")
+    await world.kill(pinned)
+    with refused("MX2030", "killed on node a only"):
+        await world.kill(spread)
+
+
+@pytest.mark.parametrize("terms", [{}, {"count": 2, "parallel": 2}])
+@simulated
+async def test_kill_on_a_standalone_node_survives_a_crash_in_the_grace_period(world, terms):
+    (a,) = await world.cluster("a", is_member=False)
+    job = await world.submit(a, "job", STUBBORN, kind="command", restart="lost", **terms)
+    await asyncio.sleep(2)
+    await world.kill(job)
+    a.crash()
+    await a.start()
+    await asyncio.sleep(10)
+    assert ((await world.status(job)).outcome, running(world)) == ("killed", {})

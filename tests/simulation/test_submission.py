@@ -7,7 +7,7 @@ import pytest
 from simulation.machine.programs import Compute, Script
 from simulation.scenario import simulated
 from simulation.steps import SHORT, drain, funded_cluster, on_row
-from simulation.world import ViolationError, attempted
+from simulation.world import attempted
 
 
 @simulated
@@ -42,12 +42,7 @@ async def test_job_that_is_killed_while_it_compiles_never_runs(world, is_disk_fu
     assert not any(attempt.cpu_ns for attempt in job.attempts)
 
 
-PINNED_COPY = pytest.mark.xfail(
-    strict=True, raises=ViolationError, reason="a node without NATS runs the job as a pinned one"
-)
-
-
-@pytest.mark.parametrize("is_nats_up", [True, pytest.param(False, marks=PINNED_COPY)])
+@pytest.mark.parametrize("is_nats_up", [True, False])
 @simulated
 async def test_submission_that_is_repeated_before_its_node_rejoins_runs_once(world, is_nats_up):
     a, b = await funded_cluster(world, "ab")

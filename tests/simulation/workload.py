@@ -37,7 +37,7 @@ class Workload:
         return Script(tuple(steps), exit_codes, ignores_sigterm=rng.random() < 0.2)
 
     def define_job(self, home):
-        """Returns a new job or batch, with default options if there are no accounts."""
+        """Returns a new job or batch. Without accounts, its only limit is one in dollars."""
         rng, world = self._rng, self._world
         kinds = ("module", "module", "carried", "carried", "command")
         kind = rng.choice(kinds if home.is_member else ("module", "command"))
@@ -53,6 +53,8 @@ class Workload:
             elif rng.random() < 0.9:
                 options["account"] = self._accounts[home]
             options |= self._limits(kind, options)
+        elif kind != "module" and rng.random() < 0.6:
+            options["spend_max"] = rng.choice(("0.03 USD", "0.05 USD", "1 USD"))
         script = self._script(may_call=kind != "module")
         name = f"job{len(world.jobs) + 1}"
         return world.define(home, name, script, kind=kind, grant=grant, **options)
@@ -79,8 +81,6 @@ class Workload:
             if job.answer == "rejected" or self._rng.random() < 0.5:
                 return
             await asyncio.sleep(self._rng.uniform(0, 3))
-            if via.is_member and not await attempted(via.client.has_lease()):
-                return  # The job might run twice; see `test_submission.py`.
 
     async def start_long_job(self, home):
         """Starts a job that outlasts a fault, and then needs the credits that were added to it."""
@@ -101,11 +101,16 @@ class Workload:
             await attempted(node.client.ask(requests.processes(ended=True)))
         elif action < 0.3:
             await attempted(world.kill(job, node))
-        elif action < 0.5:
+        elif action < 0.42:
+            await attempted(world.pause(job, node))
+        elif action < 0.45:
+            paused = [one for one in jobs if one.is_pause_sent]
+            await attempted(world.resume(rng.choice(paused or jobs), node))
+        elif action < 0.6:
             await attempted(node.client.ask(requests.fund(job.name, "5 J"), grant=job.token))
-        elif action < 0.6 and node.is_member:
+        elif action < 0.7 and node.is_member:
             await attempted(node.client.drain())
-        elif action < 0.65 and world.grants:
+        elif action < 0.75 and world.grants:
             await attempted(world.revoke(node, rng.choice(world.grants)))
         else:
             await attempted(world.status(job, node))

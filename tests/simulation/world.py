@@ -46,7 +46,6 @@ class World:
 
     Args:
         seed: decides every random choice.
-        tolerated: the kinds of violation that are counted in `expected`, and do not end the run.
         on_note: called with each line of the trace.
 
     Attributes:
@@ -56,16 +55,16 @@ class World:
 
     core_power_mw = CORE_POWER_MW
 
-    def __init__(self, seed=0, *, tolerated=(), on_note=None):
+    def __init__(self, seed=0, *, on_note=None):
         self.seed, self.rng = seed, random.Random(seed)
         self.loop = ProcessLoop()
         self.unix_s = MIDDAY_S
         self.nodes, self.jobs, self.grants = {}, {}, []
-        self.trace, self.expected, self.counts = [], Counter(), Counter()
+        self.trace, self.counts = [], Counter()
         self.store_listeners = []
         self.audit = Audit(self)
         self.root = self.nats = self._main = self._violation = None
-        self._tolerated, self._on_note = tolerated, on_note
+        self._on_note = on_note
         self._is_over = False
         self._awaited = []
 
@@ -134,11 +133,8 @@ class World:
         if self._is_over or self._violation is not None:
             return
         self.note(f"VIOLATION {kind}: {text}")
-        if kind in self._tolerated:
-            self.expected[kind] += 1
-        else:
-            self._violation = ViolationError(kind, text)
-            self._main.cancel()
+        self._violation = ViolationError(kind, text)
+        self._main.cancel()
 
     def fail_with(self, text, error):
         self.fail("exception", f"{text}:\n{''.join(traceback.format_exception(error))}")
@@ -254,6 +250,21 @@ class World:
         job.is_killed = True
         status = await (via or job.home).client.ask(requests.kill(job.name), grant=job.token)
         job.is_kill_confirmed = True
+        return status
+
+    async def pause(self, job, via=None):
+        job.is_pause_sent, resumes = True, job.resumes
+        status = await (via or job.home).client.ask(requests.pause(job.name), grant=job.token)
+        # A resume that overlaps with it, or that failed and may yet arrive, can be the later one.
+        job.is_pause_confirmed = job.resumes == resumes and not job.open_resumes
+        return status
+
+    async def resume(self, job, via=None):
+        job.is_pause_confirmed = False
+        job.open_resumes += 1
+        status = await (via or job.home).client.ask(requests.resume(job.name), grant=job.token)
+        job.open_resumes -= 1
+        job.resumes += 1
         return status
 
     async def running(self, job, count=1):

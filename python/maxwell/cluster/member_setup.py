@@ -57,6 +57,7 @@ def join(
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
+    local.batches = handlers.batches = handlers.router.batches
     nodes = NodeHandlers(member)
     homes, proxy = HomeNodes(member, engine), ProxyClient(member)
     locator = JobLocator(member, engine)

@@ -15,6 +15,8 @@ FENCE_VARIABLE: Final = "MAXWELL_FENCE"
 """Holds a cluster attempt's fencing token, which is larger for each later attempt of its job."""
 BACKOFF_NS_MIN: Final = 100_000_000
 BACKOFF_NS_MAX: Final = 60_000_000_000
+BACKOFF_RESET_NS: Final = 10_000_000_000
+"""Run time after which the backoff resets."""
 
 
 class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -48,3 +50,8 @@ def is_retryable_failure(outcome: Outcome | None, exit_code: int | None) -> bool
 def retry_delay_ns(failures: int) -> int:
     """Returns the exponential backoff delay after `failures` failures, which must be at least 1."""
     return min(BACKOFF_NS_MIN << (failures - 1), BACKOFF_NS_MAX)
+
+
+def loss_delay_ns(losses: int) -> int:
+    """Returns the delay after `losses` lost attempts in a row. The first restart is immediate."""
+    return retry_delay_ns(losses - 1) if losses > 1 else 0

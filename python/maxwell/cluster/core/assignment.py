@@ -204,7 +204,9 @@ class JobAssignment:
             return is_holder and node.is_up and not (is_local and self._leases.is_shutting_down)
         if node.state != "up" or node.heat in TOO_HOT or max(1, node.cells) < row.cores:
             return False
-        if row.vm is not None and not (node.runs_vms and {*row.vm.providers} <= {*node.providers}):
+        if row.vm is not None and not node.runs_vms:
+            return False
+        if not {*row.required_providers} <= {*node.providers}:
             return False
         return not (is_local and (self._leases.is_draining or self._capacity.is_full))
 

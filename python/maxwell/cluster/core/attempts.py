@@ -59,7 +59,7 @@ class LocalAttempt:
         self.has_failed = False
         """Whether the exit counts against the job's `retries`."""
         self.is_final = False
-        """Whether the job must not be retried, for example after a kill or permanent error."""
+        """Whether the job must not be retried. While it runs, this means that it was killed."""
         self.epoch = epoch
         """The job is paused unless the node holds a cluster lease with this generation number."""
         self.is_stopping = False

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error
+from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error, killed_row
 from maxwell.cluster.core.placement import rank_coordinators
 
 if TYPE_CHECKING:
@@ -97,14 +97,18 @@ class Coordination:
         return row if may_return and not self._assignment.choose_node(restarted) else restarted
 
     def take_over(self, row: JobRow, actions: list[Action]) -> None:
-        """Reassigns a restartable job whose node has failed or left."""
+        """Reassigns a restartable job whose node has failed or left, or ends a killed one."""
         node = self._members.nodes.get(row.node)
-        if row.restart == "never" or (node is not None and node.is_up):
+        if row.awaits_its_node or (node is not None and node.is_up):
             return
         if node is not None and node.epoch < row.epoch:
             return
         delay_ms = self._delay_ms(row)
-        if delay_ms is not None and self._leases.silent_ms(row.node) >= delay_ms:
+        if delay_ms is None or self._leases.silent_ms(row.node) < delay_ms:
+            return
+        if row.kill_reason is not None:
+            actions.append(self._cache.write(killed_row(row)))
+        else:
             # The failed node may have resumed a VM's checkpoint, so no other node may.
             row = vm_rows.restarted(row, f"node {row.node} went down")
             row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")

@@ -33,7 +33,11 @@ def is_newer(row: JobRow, other: JobRow | None) -> bool:
     """Returns whether the first job row is newer than the second."""
     if other is None or row.id != other.id:
         return other is None or row.made_at > other.made_at
-    return (row.fence, _ORDER.index(row.state)) > (other.fence, _ORDER.index(other.state))
+    return _progress(row) > _progress(other)
+
+
+def _progress(row: JobRow) -> tuple[int, int, bool]:
+    return row.fence, _ORDER.index(row.state), row.kill_reason is not None
 
 
 class JobCache:

@@ -15,8 +15,8 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX, abridge, abridge_arguments
 from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
-from maxwell.records.attempts import AttemptHistory
-from maxwell.units import format_bytes, format_energy
+from maxwell.records.attempts import AttemptHistory, loss_delay_ns
+from maxwell.units import NS_PER_S, format_bytes, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,12 +25,16 @@ if TYPE_CHECKING:
     from maxwell.records.states import ProcessState
     from maxwell.util.clock import Clock
 
+_INTERRUPTIONS: Final = ("node_lost", "node_shutdown", "supervisor_lost", "migrated")
+"""The causes of an exit after which only a kill has kept a job from continuing."""
 _process: Final = msgspec.json.Decoder(api.Process)
 _encode: Final = msgspec.json.Encoder().encode
 
 
 def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
+    if is_lost and row.kill_reason is not None:
+        return f"{row.name} was killed, and will not run again; its node {row.node} is down\n"
     if is_lost:
         next_step = "another node will restart it"
         if row.restart == "never":
@@ -54,8 +58,20 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     if row.gpus:
         needs = [f"{row.gpus} free GPUs" if row.gpus > 1 else "a free GPU"]
     needs += [f"{format_bytes(row.memory_bytes)} of free memory"] if row.memory_bytes else []
+    if providers := row.required_providers:
+        needs.append(f"a key for {' and '.join(providers)} in its environment")
     detail = f" with {' and '.join(needs)}{detail}"
     return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
+
+
+def loss_warnings(row: JobRow) -> tuple[str, ...]:
+    """Returns a warning if a job's restarts are being delayed because it keeps getting lost."""
+    if row.losses < 2 or row.state == "ended":
+        return ()
+    return (
+        f"{row.losses} attempts in a row were lost soon after they had started, so this one was "
+        f"delayed by {loss_delay_ns(row.losses) / NS_PER_S:g} s",
+    )
 
 
 def describe_funding_wait(row: JobRow) -> str:
@@ -114,19 +130,32 @@ def attempt_history(row: JobRow) -> AttemptHistory:
     return AttemptHistory(failures=row.failures, pids=pids)
 
 
-def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Process:
-    """Converts a job's stored cluster state to an API process status."""
+def killed_row(row: JobRow, clock: Clock | None = None) -> JobRow:
+    """Ends a job that has a `kill_reason`, and no process that could report its exit."""
+    row = replace(row, state="ended", ending="", refused=(), reason="")
+    # Readers of the record add the cost of a VM's earlier attempts.
+    return replace(row, ending=_encode(process_of(replace(row, vm=None), clock)).decode())
+
+
+def with_row_details(process: api.Process, row: JobRow) -> api.Process:
+    """Adds what only a job's row knows to the status of its latest attempt."""
+    warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings, *loss_warnings(row))))
     node = row.node or msgspec.UNSET
-    if (ended := _exit_record(row.ending)) is not None:
-        warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
-        ended = replace(
-            ended, node=node, restart=row.restart, account=row.account, warnings=warnings
-        )
-        return with_job_cost(ended, row)
+    process = replace(process, node=node, restart=row.restart, account=row.account)
+    if row.kill_reason is not None and process.cause in _INTERRUPTIONS:
+        process = replace(process, outcome="killed", cause="kill_requested", reason=row.kill_reason)
+    return with_job_cost(replace(process, warnings=warnings), row)
+
+
+def process_of(row: JobRow, clock: Clock | None, *, is_lost: bool = False) -> api.Process:
+    """Converts a job's stored cluster state to an API process status. Its age needs `clock`."""
+    if (ended := exit_record_of(row.ending)) is not None:
+        return with_row_details(ended, row)
     state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
     if is_lost:
         state = "unknown"
     submitted_at = datetime.fromisoformat(row.made_at)
+    now = submitted_at if clock is None else clock.utc_now()
     process = msgspec.json.decode(row.work, type=api.Submission).process or {}
     argv = _command(process, TEXT_BYTES_MAX)
     failure, cause = failure_of(row), None
@@ -141,7 +170,7 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         what=str(process.get("module") or " ".join(argv)),
         quoted=shlex.join(argv),
         submitted_at=row.made_at,
-        age_ms=int((clock.utc_now() - submitted_at).total_seconds() * 1_000),
+        age_ms=int((now - submitted_at).total_seconds() * 1_000),
         gpus_awaited=row.gpus if state == "pending" and not row.is_paused else 0,
         balance_credits=row.funds,
         paid_credits=0,
@@ -153,18 +182,15 @@ def process_of(row: JobRow, clock: Clock, *, is_lost: bool = False) -> api.Proce
         memory_bytes=0,
         cause=cause,
         reason=funding_wait(row) if row.state == "waiting" and not row.grants else failure,
-        warnings=row.warnings,
         outcome="lost" if row.state == "ended" else None,
-        node=node,
         used_uj=row.usage.used_uj,
         models=row.usage.models,
-        restart=row.restart,
         restarts=row.restarts,
         attempts=attempt_history(row),
         paused=row.is_paused and state == "pending",
         paused_by_user=row.is_paused,
     )
-    return with_job_cost(status, row)
+    return with_row_details(status, row)
 
 
 def listed_row(row: JobRow, bytes_max: int) -> JobRow:
@@ -199,7 +225,8 @@ def _command(process: dict[str, object], bytes_max: int) -> list[str]:
     return abridge_arguments(map(str, argv), bytes_max)
 
 
-def _exit_record(ending: str) -> api.Process | None:
+def exit_record_of(ending: str) -> api.Process | None:
+    """Decodes `JobRow.ending`, unless it is empty or an error."""
     return _process.decode(ending) if ending[:1] == "{" and '"name"' in ending else None
 
 
@@ -217,7 +244,7 @@ def awaited_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
     """Returns a node that is down, and without which a job's outcome is not final."""
     if row.state == "ended":
         return _blocking_node(row, is_up) if row.folder_at and row.folder != row.sent else ""
-    is_lost = row.state != "waiting" and row.restart == "never" and not is_up(row.node)
+    is_lost = row.state != "waiting" and row.awaits_its_node and not is_up(row.node)
     return row.node if is_lost else ""
 
 
@@ -233,7 +260,7 @@ def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool
     """Fails the status of a job's last attempt if its results are lost or wait for a node."""
     if row.state != "ended" or not row.sent:
         return process
-    if (ended := _exit_record(row.ending)) is not None and ended.cause == "results_missing":
+    if (ended := exit_record_of(row.ending)) is not None and ended.cause == "results_missing":
         process = _without_results(process, ended.reason or "")
     if row.folder_at and row.folder != row.sent and (node := _blocking_node(row, is_up)):
         reason = f"results not delivered: node {node} is down"
@@ -251,7 +278,7 @@ def with_missing_results(ending: str, error: str) -> str:
 
     Older nodes drop unknown fields of a row, but preserve and report its exit record.
     """
-    ended = _exit_record(ending) if error else None
+    ended = exit_record_of(ending) if error else None
     return ending if ended is None else _encode(_without_results(ended, error)).decode()
 
 

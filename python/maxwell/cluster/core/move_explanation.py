@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.cluster.core.discounts import net_cost
+from maxwell.cluster.core.job_status import loss_warnings
 from maxwell.observe.number_format import price
 from maxwell.units import format_energy
 
@@ -14,8 +15,9 @@ if TYPE_CHECKING:
 
 
 def describe_history(row: JobRow) -> str:
-    """Lists a VM's moves, failed moves and restarts, one per line."""
-    return "" if row.vm is None else "".join(f"{event}\n" for event in row.vm.events)
+    """Lists a VM's moves, failed moves and restarts, and any repeated losses, one per line."""
+    events = () if row.vm is None else row.vm.events
+    return "".join(f"{line}\n" for line in (*events, *(f"{w}." for w in loss_warnings(row))))
 
 
 def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:

@@ -9,9 +9,14 @@ from msgspec.structs import replace
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.attempts import LocalAttempt
-from maxwell.cluster.core.job_status import encode_error, name_taken_error
+from maxwell.cluster.core.job_status import (
+    encode_error,
+    exit_record_of,
+    killed_row,
+    name_taken_error,
+)
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
-from maxwell.records.attempts import retry_delay_ns
+from maxwell.records.attempts import BACKOFF_RESET_NS, loss_delay_ns, retry_delay_ns
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.assignment import JobAssignment
@@ -177,12 +182,15 @@ class OwnedJobs:
         self, row: JobRow, attempt: LocalAttempt | None, now_ms: int, actions: list[Action]
     ) -> None:
         """Reconciles a job assigned to this node."""
+        is_killed = row.kill_reason is not None
         if attempt is None and self._is_inherited(row):
             self.adopt(row.name, row.id, row.fence)
             self.on_exited(row.name, row.fence, "", is_lost=True)
         elif row.epoch != self._leases.epoch:
             # Reclaim a job from an earlier epoch that no peer has taken over.
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
+        elif is_killed and row.state == "reserved" and not (attempt and attempt.pid):
+            actions.append(self._cache.write(killed_row(row)))
         elif attempt is None and self._has_name_conflict(row):
             actions.append(
                 self._cache.write(
@@ -205,6 +213,7 @@ class OwnedJobs:
                 actions.append(self._assignment.offer(row))
         elif attempt.state == "ended":
             row = row if attempt.results is None else attempt.results(row)
+            attempt.is_final |= is_killed
             if attempt.checkpoint is None or attempt.is_final:
                 self._finish_or_restart(row, attempt, actions)
             else:
@@ -219,7 +228,12 @@ class OwnedJobs:
         if attempt.epoch != self._leases.epoch:
             attempt.epoch = self._leases.epoch
             actions.append(Renew(row.name, self._leases.epoch))
-        if row.vm is None:
+        if row.kill_reason is not None and not attempt.is_final:
+            attempt.is_final = True
+            actions.append(Stop(row.name, attempt.fence, "kill_requested", row.kill_reason))
+        if attempt.is_final:
+            attempt.target = ""
+        elif row.vm is None:
             if self._leases.is_draining and not attempt.target and row.is_movable:
                 attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
         elif (
@@ -257,7 +271,9 @@ class OwnedJobs:
             row = replace(row, previous_cost=row.previous_cost + attempt.cost)
             failures = row.failures + has_failed
             delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
-            row = replace(row, failures=failures, retry_delay_ns=delay_ns)
+            losses = _losses(row, attempt)
+            delay_ns = max(delay_ns, loss_delay_ns(losses))
+            row = replace(row, failures=failures, losses=losses, retry_delay_ns=delay_ns)
             if has_failed:
                 others = (node for node in row.failed_on if node != row.node)
                 row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
@@ -266,6 +282,8 @@ class OwnedJobs:
             actions.append(self._cache.write(self._ended_row(row, attempt)))
 
     def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
+        if row.kill_reason is not None and not attempt.exit_record:
+            return killed_row(row)
         if row.vm is not None and not attempt.exit_record:
             row = replace(row, pid=0)  # The engine has no record of the process.
         return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
@@ -293,6 +311,15 @@ class OwnedJobs:
             and claim.node != self._members.name
             and claim.revision < self._cache.seen[row.name].revision
         )
+
+
+def _losses(row: JobRow, attempt: LocalAttempt) -> int:
+    """Returns `JobRow.losses` after an attempt. A move or an orderly shutdown is not a loss."""
+    ended = exit_record_of(attempt.exit_record)
+    if not attempt.is_lost or attempt.is_stopping or (ended and ended.cause == "node_shutdown"):
+        return 0
+    run_ns = 0 if ended is None else ended.age_ms * 1_000_000 - row.retry_delay_ns
+    return 0 if run_ns >= BACKOFF_RESET_NS else row.losses + 1
 
 
 def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:

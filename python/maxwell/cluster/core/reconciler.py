@@ -22,6 +22,7 @@ from maxwell.cluster.core.coordination import Coordination
 from maxwell.cluster.core.gpu_queue import GpuQueue
 from maxwell.cluster.core.job_cache import JobCache
 from maxwell.cluster.core.job_queue import JobQueue
+from maxwell.cluster.core.job_status import killed_row
 from maxwell.cluster.core.job_watch import JobWatch
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.membership import Membership
@@ -335,6 +336,8 @@ class Reconciler:
     def _assign(self, row: JobRow, now_ms: int, actions: list[Action], *, is_queued: bool) -> None:
         if row.state != "waiting":
             self._coordination.take_over(row, actions)
+        elif row.kill_reason is not None:
+            actions.append(self._cache.write(killed_row(row)))
         elif row.gpus:
             self._gpu_queue.place(row, now_ms, actions)
         elif is_queued and (not row.refused or self.assignment.choose_node(row)):

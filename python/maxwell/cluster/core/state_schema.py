@@ -184,7 +184,7 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     is_implicit: bool = False
     """Whether it was submitted without `--carry`, and so starts on its home node if it can."""
     providers: tuple[str, ...] = ()
-    """The model providers that a node must have configured to run it."""
+    """A copy of `JobRow.providers`, which older nodes obey and preserve."""
     excluded: tuple[str, ...] = ()
     """Relative paths in the submitted directory that were not sent and must not be written."""
     has_unsaved_files: bool = False
@@ -324,6 +324,16 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     def is_movable(self) -> bool:
         """Whether the job can leave a node after it has started."""
         return self.restart != "never" or self.vm is not None
+
+    @property
+    def awaits_its_node(self) -> bool:
+        """Whether no peer restarts or ends the job if its node fails."""
+        return self.restart == "never" and self.kill_reason is None
+
+    @property
+    def required_providers(self) -> tuple[str, ...]:
+        """`providers`, even in the row of a VM that an older node has written."""
+        return self.providers or (() if self.vm is None else self.vm.providers)
 
     @property
     def vm_checkpoint(self) -> VmCheckpoint | None:

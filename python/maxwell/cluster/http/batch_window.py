@@ -78,5 +78,5 @@ class BatchWindow:
 
 def _requirements(batch: Batch) -> Hashable:
     row = batch.template
-    providers = row.vm and row.vm.providers
+    providers = row.required_providers
     return row.home, row.account, row.funds, row.cores, row.gpus, row.memory_bytes, providers

@@ -28,7 +28,9 @@ from maxwell.cluster.core.job_status import (
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.http.batch_window import BatchWindow
+from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.job_request_router import with_node_down
+from maxwell.cluster.http.row_updates import local_only_text
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.daemon.rpc import messages
@@ -39,7 +41,7 @@ from maxwell.daemon.rpc.batch_messages import (
     SyncBatches,
     TaskPage,
 )
-from maxwell.errors import ConfigError, MaxwellError
+from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -57,6 +59,8 @@ POLL_INTERVAL_S: Final = 0.5
 """Interval between checks for killed batches and lost nodes, and between retries."""
 KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
+KILL_TIMEOUT_S: Final = 20.0
+KILL_POLL_S: Final = 0.02
 SHARES_AHEAD_MAX: Final = 2_000
 """The number of attempts that all batches together may reserve ahead."""
 FUNDS_RETRIES_PER_S: Final = 50
@@ -107,6 +111,39 @@ class BatchSubmitter:
         finally:
             self._needs_sync = True
             self._wakeup.set()
+
+    async def confirm_kill(self, kill: messages.Kill) -> None:
+        """Waits until the cluster has stored the kill of a batch, and of each of its jobs.
+
+        Raises:
+            NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
+        """
+        assert self._engine.replication is not None
+        failure = local_only_text(kill.name, "killed", self._member.name)
+        self._needs_sync = True
+        self._wakeup.set()
+        try:
+            async with asyncio.timeout(KILL_TIMEOUT_S):
+                async with self._engine.replication(kill):
+                    pass
+                while not self._is_killed(kill.name):  # noqa: ASYNC110
+                    await asyncio.sleep(KILL_POLL_S)
+        except TimeoutError:
+            raise cluster_timeout_error(failure) from None
+        except NodeError as error:
+            error.message += f": {failure}"
+            raise
+
+    def _is_killed(self, name: str) -> bool:
+        """Returns whether no job of a cancelled batch can start another attempt."""
+        batch = next((b for b in self._batches.values() if b.state.name == name), None)
+        if batch is None:
+            return bool(self._homes) and self._homes == self._member.billing.homes
+        rows = (self._stored(job) for job in batch.jobs.values() if job not in self._exits)
+        return batch.kill_reason is not None and all(
+            row is not None and (row.state == "ended" or row.kill_reason is not None)
+            for row in rows
+        )
 
     async def run(self) -> None:
         """Reports exited jobs to the engine and submits the next jobs, until cancelled."""

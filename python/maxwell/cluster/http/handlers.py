@@ -23,14 +23,17 @@ from maxwell.cluster.core.move_explanation import describe_cost, describe_histor
 from maxwell.cluster.http.batch_wait import wait_through_takeover
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
+from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.process_list import ProcessLister
+from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import PLACEMENT_TIMEOUT_S, SubmissionRouter
 from maxwell.cluster.jobs.name_reservations import NAMES_PATH
 from maxwell.cluster.jobs.spec import is_portable
+from maxwell.cluster.jobs.vms.portability import is_plain_vm
 from maxwell.cluster.node_api_models import NODES
 from maxwell.config.batches import split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
@@ -39,14 +42,17 @@ from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, e
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.ledger_messages import Ledgers, ListHoldings
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
     from starlette.requests import Request
 
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.http.batches import BatchSubmitter
     from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient, EventQueue
@@ -62,6 +68,7 @@ class LocalHandlers(Handlers):
     """Serves requests for local processes, adding this node's name to responses."""
 
     cluster_usage: ClusterUsage
+    batches: BatchSubmitter
 
     def __init__(
         self,
@@ -76,6 +83,7 @@ class LocalHandlers(Handlers):
         self.name = member.name
         self._locator = JobLocator(member, engine)
         self._lister = ProcessLister(member, engine, self._locator)
+        self.killer: Final = JobKiller(member, self._process_response)
 
     async def process(self, request: Request) -> Response:
         """Returns the status of a local process or batch."""
@@ -103,7 +111,8 @@ class LocalHandlers(Handlers):
         if (batch := await self._spread_batch(request)) is not None:
             from maxwell.observe.process_list_format import explain_batch
 
-            return Response(explain_batch(batch), media_type="text/plain")
+            text = explain_batch(batch) + self._describe_provider_wait(batch.name)
+            return Response(text, media_type="text/plain")
         response = await super().why(request)
         if REQUEST_GRANT.get():
             return response
@@ -123,6 +132,12 @@ class LocalHandlers(Handlers):
             why = ": it was submitted with a grant, in a fleet file or without NATS"
             text += f"{'' if process.warnings else why}.\n"
         return Response(bytes(response.body) + text.encode(), media_type="text/plain")
+
+    def _describe_provider_wait(self, batch: str) -> str:
+        """Explains the wait of a batch's next job, if only some nodes have its provider."""
+        rows = self._member.reconciler.unsettled.values()
+        waiting = (row for row in rows if row.batch == batch and row.state == "waiting")
+        return next((describe_status(row) for row in waiting if row.required_providers), "")
 
     @property
     def _is_evacuating(self) -> bool:
@@ -153,15 +168,56 @@ class LocalHandlers(Handlers):
         return await self.cluster_usage.add_reservations(request, await super().usage(request))
 
     async def kill(self, request: Request) -> Response:
-        """Kills a local process.
+        """Kills a local process or batch.
 
         An older peer that cannot decode a job's row also uses this endpoint to kill the job.
         """
+        if REQUEST_GRANT.get():
+            return await super().kill(request)
+        name: str = request.path_params["name"]
+        reason = (await read_json_body(request, api.Kill)).reason
+        attempt = self._member.reconciler.attempts.get(name)
+        if attempt is not None and attempt.is_active:
+            return await self.killer.kill_local(name, reason)
+        kill = messages.Kill(name, reason)
+        result = await self._engine.request(kill, messages.ProcessList)
+        if result.is_cluster_batch:
+            await self.batches.confirm_kill(kill)
+        return json_response(self._for_client(result.processes[0]))
+
+    async def pause(self, request: Request) -> Response:
+        """Pauses a local process."""
+        return await self._set_paused(request, super().pause, is_paused=True)
+
+    async def resume(self, request: Request) -> Response:
+        """Resumes a local process."""
+        return await self._set_paused(request, super().resume, is_paused=False)
+
+    async def _set_paused(
+        self, request: Request, apply: Callable[[Request], Awaitable[Response]], *, is_paused: bool
+    ) -> Response:
+        """Responds once a cluster job's row has the new state too, for its later attempts."""
         name: str = request.path_params["name"]
         attempt = self._member.reconciler.attempts.get(name)
-        if attempt is not None and attempt.state == "running" and not REQUEST_GRANT.get():
-            self._member.local_jobs.killed.add(name)
-        return await super().kill(request)
+        response = await apply(request)
+        attempt = attempt or self._member.reconciler.attempts.get(name)
+        if attempt is None or REQUEST_GRANT.get():
+            return response
+
+        def change(row: JobRow) -> JobRow:
+            is_next = row.state == "waiting" or attempt.is_for(row)
+            return replace(row, is_paused=is_paused) if is_next else row
+
+        done = "paused" if is_paused else "resumed"
+        failure = local_only_text(name, done, self.name)
+        row = await update_row(self._member, name, attempt.id, change, failure=failure)
+        if row is not None and row.state != "ended" and row.is_paused != is_paused:
+            raise NodeError(
+                f"{name!r} was {done} on node {self.name} only, and has restarted since",
+                code="MX2030",
+                hint="repeat the command",
+            )
+        return response
 
     async def _process_response(self, operation: messages.Operation) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
@@ -193,7 +249,6 @@ class ClusterHandlers(LocalHandlers):
         member: Member,
     ) -> None:
         super().__init__(engine, history, logs, uploads, member)
-        self.killer: Final = JobKiller(member, self._process_response)
         self.router: Final = SubmissionRouter(
             member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
         )
@@ -205,12 +260,22 @@ class ClusterHandlers(LocalHandlers):
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
-        if is_portable(submission):  # It may repeat a request that the cluster has stored.
-            await self._member.await_first_sync()
-        await self._member.wait_until(lambda: not self._member.is_awaiting_lease)
-        if not self._member.is_connected:
-            return await super().take(submission)
-        return await self.router.submit(submission)
+        member = self._member
+        # Such a request may repeat one that the cluster has stored.
+        may_be_stored = is_portable(submission) or is_plain_vm(submission)
+        if may_be_stored:
+            await member.await_first_sync()
+        await member.wait_until(lambda: not member.is_awaiting_lease)
+        if member.is_connected:
+            return await self.router.submit(submission)
+        if may_be_stored and not member.reconciler.has_name_conflict and await self._has_joined():
+            raise cluster_timeout_error("the job was not submitted")
+        return await super().take(submission)
+
+    async def _has_joined(self) -> bool:
+        """Returns whether this node has ever been a member, according to its database."""
+        ledgers = await self._engine.request(ListHoldings(), Ledgers)
+        return any(holding.term for holding in ledgers.holdings.values())
 
     async def usage(self, request: Request) -> Response:
         """Returns the daily usage of the accounts on all nodes."""
@@ -288,7 +353,7 @@ class ClusterHandlers(LocalHandlers):
     def _is_stranded(self, row: JobRow) -> bool:
         """Returns whether a job is on a node that is down and has the restart policy `never`."""
         found = self._member.jobs.get(row.name, row)
-        return found.restart == "never" and self._locator.is_lost(found)
+        return found.awaits_its_node and self._locator.is_lost(found)
 
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""

@@ -1,16 +1,22 @@
-"""Handles kill requests for jobs anywhere in the cluster."""
+"""Handles kill requests for jobs anywhere in the cluster.
+
+A kill succeeds once the job's row has its `kill_reason`, or has ended. Whichever node is then
+responsible for the job stops it, and none starts it again.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.api import models as api
-from maxwell.cluster.core.actions import WriteJob
-from maxwell.cluster.core.job_status import process_of
-from maxwell.cluster.http.job_registration import WRITE_RETRY_S, cluster_timeout_error
+from maxwell.cluster.core.job_status import killed_row, process_of
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA
+from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
@@ -21,12 +27,17 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
 
-KILL_TIMEOUT_S = 10.0
-"""Timeout for recording the kill of a job that is not running on any node."""
+FORWARD_TIMEOUT_S: Final = 5.0
+"""If a job's node has not answered by then, it learns of the kill from the row."""
+_UNREACHABLE: Final = "MX2031"
 
 
 class JobKiller:
-    """Kills cluster jobs, using `kill_process` for local processes."""
+    """Kills cluster jobs, using `kill_process` for local processes.
+
+    Its methods return the job's resulting status. They raise `NodeError`: MX2002 if the job has
+    already ended, MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
+    """
 
     def __init__(
         self, member: Member, kill_process: Callable[[messages.Kill], Awaitable[Response]]
@@ -34,100 +45,90 @@ class JobKiller:
         self._member = member
         self._kill_process = kill_process
 
+    async def kill(self, row: JobRow, reason: str) -> Response:
+        """Kills a job on any node."""
+        if row.state == "ended":
+            raise _exited_error(row.name)
+        if row.state == "running" and row.node == self._member.name:
+            return await self.kill_local(row.name, reason)
+        if self._runs_on_peer(row) and not self._is_old(row.node):
+            try:
+                return await self._forward(row, reason)
+            except NodeError as error:
+                if error.code != _UNREACHABLE:
+                    raise
+        stored = await self._store(row.name, row.id, reason, f"{row.name!r} was not killed")
+        return self._status(stored or killed_row(replace(row, kill_reason=reason)))
+
     async def kill_local(self, name: str, reason: str) -> Response:
-        """Kills a job running on this node and prevents its restart."""
-        self._member.local_jobs.killed.add(name)
-        row = self._member.jobs.get(name)
+        """Kills a job that last ran on this node. Its process here stops even without NATS."""
+        member = self._member
+        attempt, row = member.reconciler.attempts.get(name), member.jobs.get(name)
+        response, failure = None, f"{name!r} was not killed"
+        if attempt is not None and attempt.state == "running":
+            attempt.is_final = True
+            with suppress(MaxwellError):  # The process has just exited, or the node is stopping.
+                response = await self._kill_process(messages.Kill(name, reason, is_binding=True))
+            job_id, failure = attempt.id, local_only_text(name, "killed", member.name)
+        elif row is not None and row.state != "ended":
+            job_id = row.id
+        else:
+            raise _exited_error(name)
         try:
-            return await self._kill_process(messages.Kill(name, reason))
-        except MaxwellError as error:
-            if error.code != "MX2002" or row is None or not row.is_movable:
-                raise
-        return await self._kill_between_attempts(row, reason)
+            stored = await self._store(name, job_id, reason, failure)
+        except NodeError:
+            if response is not None:
+                member.reconciler.amend(name, job_id, partial(self._with_kill, reason))
+            raise
+        if response is not None:
+            return response
+        if stored is None:
+            raise _exited_error(name)
+        return self._status(stored)
 
-    async def _kill_between_attempts(self, row: JobRow, reason: str) -> Response:
-        """Kills a movable job whose local process has just exited or has not started yet.
-
-        The job may already run elsewhere, if the request came from a node with an outdated row.
-        """
+    async def _store(self, name: str, job_id: str, reason: str, failure: str) -> JobRow | None:
         member = self._member
 
-        def has_moved_on() -> bool:
-            current = member.jobs.get(row.name)
-            if current is None or current.state != "running":
-                return True
-            return (current.node, current.fence) != (member.name, row.fence)
+        def change(row: JobRow) -> JobRow:
+            row = self._with_kill(reason, row)
+            is_up = row.node == member.name or member.reconciler.membership.ring.is_up(row.node)
+            return row if row.state == "running" and is_up else killed_row(row, member.clock)
 
-        if not await member.wait_until(has_moved_on, timeout_s=KILL_TIMEOUT_S, job=row.name):
-            raise cluster_timeout_error(f"{row.name!r} was not killed")
-        member.local_jobs.killed.discard(row.name)
-        current = member.jobs.get(row.name)
-        if current is None or current.id != row.id:
-            current = replace(row, state="ended")
-        if current.state == "ended":
-            return json_response(process_of(current, self._member.clock))
-        return await self.kill(current, reason)
+        stored = await update_row(member, name, job_id, change, failure=failure)
+        if stored is not None and self._runs_on_peer(stored) and self._is_old(stored.node):
+            await self._forward(stored, reason)
+        return stored
 
-    async def kill(self, row: JobRow, reason: str) -> Response:
-        """Kills a job and returns its resulting status.
+    def _with_kill(self, reason: str, row: JobRow) -> JobRow:
+        if row.state == "ended" or row.kill_reason is not None:
+            return row
+        # An older node drops `kill_reason`, but obeys `restart`.
+        has_old = any(map(self._is_old, self._member.reconciler.members))
+        return replace(row, kill_reason=reason, restart="never" if has_old else row.restart)
 
-        Raises:
-            NodeError: MX2002 if it has already ended, MX2030 if the cluster is unreachable, MX2034
-                if JetStream is full.
-        """
-        reconciler, local_name = self._member.reconciler, self._member.name
-        if row.state == "running" and row.node == local_name:
-            return await self.kill_local(row.name, reason)
-        node = reconciler.nodes.get(row.node)
-        if row.state == "running" and node is not None and node.is_up:
-            body = encode(api.Kill(reason=reason))
-            path = f"/v1/cluster/jobs/{row.name}/kill"
-            response = await self._member.relay.request(row.node, "POST", path, body)
-            return Response(response.body, media_type=JSON_TYPE)
-        if row.state == "ended":
-            raise NodeError(
-                f"process {row.name!r} has exited",
-                code="MX2002",
-                hint=f"run `maxwell why {row.name}` for details",
-            )
-        return await self._mark_killed(row, reason)
+    def _is_old(self, node: str) -> bool:
+        """Returns whether a node neither stores kills nor looks for them in rows."""
+        return self._member.reconciler.nodes[node].schema_max < PAYER_SCHEMA
 
-    async def _mark_killed(self, row: JobRow, reason: str) -> Response:
-        """Marks a job as killed when no live node is running it.
+    def _runs_on_peer(self, row: JobRow) -> bool:
+        is_up = self._member.reconciler.membership.ring.is_up(row.node)
+        return row.state == "running" and is_up and row.node != self._member.name
 
-        Raises:
-            NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
-        """
-        reconciler, member = self._member.reconciler, self._member
-        # Readers of the record add the cost of a VM's earlier attempts.
-        exit_record = replace(
-            process_of(replace(row, vm=None), member.clock),
-            state="dead",
-            outcome="killed",
-            cause="kill_requested",
-            reason=reason,
+    async def _forward(self, row: JobRow, reason: str) -> Response:
+        response = await self._member.relay.request(
+            row.node,
+            "POST",
+            f"/v1/cluster/jobs/{row.name}/kill",
+            encode(api.Kill(reason=reason)),
+            timeout_s=FORWARD_TIMEOUT_S,
         )
-        ended_row = replace(
-            row, state="ended", ending=encode(exit_record).decode(), refused=(), reason=""
-        )
-        deadline_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
-        while member.now_ms() < deadline_ms:
-            try:
-                if not reconciler.is_restoring(member.now_ms()):
-                    await member.write(WriteJob(ended_row, reconciler.revision_of(row.name)))
-            except NodeError as error:
-                error.message += f": {row.name!r} was not killed"
-                raise
-            await member.wait_until(
-                lambda: reconciler.jobs.get(row.name) is not row,
-                timeout_s=WRITE_RETRY_S,
-                job=row.name,
-            )
-            current = reconciler.jobs.get(row.name)
-            if current is None or current.id != row.id or current.state == "ended":
-                return json_response(
-                    exit_record if current is None else process_of(current, self._member.clock)
-                )
-            if current is not row:
-                return await self.kill(current, reason)  # The row changed concurrently.
-        raise cluster_timeout_error(f"{row.name!r} was not killed")
+        return Response(response.body, media_type=JSON_TYPE)
+
+    def _status(self, row: JobRow) -> Response:
+        return json_response(process_of(row, self._member.clock))
+
+
+def _exited_error(name: str) -> NodeError:
+    return NodeError(
+        f"process {name!r} has exited", code="MX2002", hint=f"run `maxwell why {name}` for details"
+    )

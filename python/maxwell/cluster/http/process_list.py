@@ -15,7 +15,7 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.api.abridged_text import listed_bytes_max
 from maxwell.api.batch_totals import with_batch_totals
-from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_job_cost
+from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_row_details
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.daemon.http.responses import json_response
@@ -125,11 +125,7 @@ class ProcessLister:
     def with_job_details(self, process: api.Process, node: str, row: JobRow | None) -> api.Process:
         """Adds the node name to a process status. For a job, also adds account and warnings."""
         if row is not None and (row.node, row.pid) == (node, process.pid):
-            warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
-            process = replace(
-                process, node=node, restart=row.restart, account=row.account, warnings=warnings
-            )
-            return with_delivery(with_job_cost(process, row), row, self._locator.is_up)
+            return with_delivery(with_row_details(process, row), row, self._locator.is_up)
         return replace(process, node=node)
 
     def status_of(self, row: JobRow) -> api.Process:

@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 from starlette.routing import Route
 
-from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.core.state_schema import JobRow
-from maxwell.cluster.http.job_registration import cluster_timeout_error
+from maxwell.cluster.http.row_updates import update_row
 from maxwell.daemon.http.job_access import START_TIMEOUT_S, not_ready_error
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.http.routes import RUNNING_JOB_ROUTES
@@ -108,9 +107,10 @@ class RunningJobRouter:
         member = self._member
         if (row := member.jobs.get(name)) is None or row.state != "waiting":
             return None
-        if not member.is_connected:
-            raise cluster_timeout_error(f"{name!r} was not {'paused' if is_paused else 'resumed'}")
-        # Even an unchanged row is written, because the cached one may be outdated.
-        row = replace(row, is_paused=is_paused)
-        revision = await member.write(WriteJob(row, member.reconciler.revision_of(name)))
-        return None if revision is None else row
+
+        def change(now: JobRow) -> JobRow:
+            return replace(now, is_paused=is_paused) if now.state == "waiting" else now
+
+        failure = f"{name!r} was not {'paused' if is_paused else 'resumed'}"
+        stored = await update_row(member, name, row.id, change, failure=failure)
+        return stored if stored is not None and stored.state == "waiting" else None

@@ -23,6 +23,7 @@ from maxwell.cluster.http.daily_limits import (
 from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
+from maxwell.cluster.jobs.providers import required_providers
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
     SPEC_BYTES_MAX,
@@ -228,8 +229,9 @@ class SubmissionRouter:
         if job.row.warnings:
             return "its directory has files that cannot be sent, such as symlinks that leave it"
         assert job.row.vm is not None
-        vm = replace(job.row.vm, is_implicit=True, providers=reconciler.metrics.providers)
-        job = job._replace(row=replace(job.row, vm=vm))
+        providers = reconciler.metrics.providers
+        vm = replace(job.row.vm, is_implicit=True, providers=providers)
+        job = job._replace(row=replace(job.row, vm=vm, providers=providers))
         return job if is_retry or reconciler.pick_node(job.row) else "no node can accept it now"
 
     async def _prepare(
@@ -276,7 +278,7 @@ class SubmissionRouter:
         cards = [node.gpus for node in reconciler.nodes.values() if node.state != "left"]
         check_gpus(config, max([reconciler.metrics.gpus, *cards]), "the largest node")
         await self._member.billing.check_account(config.account)
-        vm = None
+        providers, vm = await self._providers_of(config, directory), None
         if config.vm:
             self._check_vm_support()
             if directory is None:  # Otherwise, the peer has resolved the name.
@@ -285,7 +287,7 @@ class SubmissionRouter:
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
         spec = carried.add_patterns(spec)
         if vm is not None:
-            vm = replace(vm, excluded=carried.excluded)
+            vm = replace(vm, excluded=carried.excluded, providers=providers)
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
         stored = replace(  # Older nodes reject these fields.
@@ -310,6 +312,7 @@ class SubmissionRouter:
             is_urgent=has_bid and not config.is_template,
             is_paced=config.has_default_parallel and config.spend_max_microusd is not None,
             awaits_home=awaits_home,
+            providers=providers,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,
             folder=carried.digest,
@@ -327,6 +330,20 @@ class SubmissionRouter:
                 hint="pass large input with --input FILE",
             )
         return _PreparedJob(row, spec, parsed)
+
+    async def _providers_of(
+        self, config: ProcessConfig, directory: CarriedDirectory | None
+    ) -> tuple[str, ...]:
+        if not (config.command or config.vm):
+            return ()
+        reconciler = self._member.reconciler
+        origin = reconciler.nodes.get(directory.node) if directory else None
+        return required_providers(
+            config,
+            origin if origin and origin.providers else reconciler.metrics,
+            reconciler.members.values(),
+            has_daily_limit=await self._member.billing.has_daily_limit(config.account),
+        )
 
     async def _start(
         self, job: _PreparedJob, submission: api.Submission, directory: CarriedDirectory | None

@@ -91,8 +91,6 @@ class LocalJobs:
         self._attempts = AttemptJournal(journal_path)
         self.parsed: dict[str, messages.Submit] = {}
         """Parsed submissions in progress, cached by job ID."""
-        self.killed: set[str] = set()
-        """Names of killed jobs, which must not restart."""
         engine.on_checkpoint = lambda sent: self._spawn(store_checkpoint(member, engine, sent))
 
     def adopt(self) -> None:
@@ -305,6 +303,8 @@ class LocalJobs:
     async def _submit(self, row: JobRow, request: messages.Submit) -> ProcessWatch:
         """Starts an attempt's process, but only once a crash can no longer hide that it did."""
         earlier_pid = await latest_pid(self._engine, row.name)
+        if kill := self._stopping.get((row.name, row.fence)):
+            raise NodeError(f"it was stopped before it started: {kill.reason}", code="MX2030")
         try:
             self._attempts.record_start(row.name, row.id, row.fence, earlier_pid)
         except OSError as error:
@@ -364,8 +364,6 @@ class LocalJobs:
             self._removals[name] = asyncio.create_task(self._remove_once_accepted(row, fence))
             self._spawn(self._removals[name])
         await self._clean_up(name, fence)
-        is_final = name in self.killed or process.limit_reached
-        self.killed.discard(name)
         exit_record, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
         self._reconciler.on_exited(
             name,
@@ -373,7 +371,7 @@ class LocalJobs:
             with_missing_results(exit_record, results.error),
             is_lost=is_lost,
             has_failed=has_failed,
-            is_final=is_final,
+            is_final=process.limit_reached,
             usage=usage,
             cost=net_cost(process, discount_ppm),
             checkpoint=vm_exit.checkpoint,

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
 
 
@@ -17,14 +18,12 @@ def store_pause(member: MemberContext, process: Process) -> None:
     if row is None or row.node != member.name or row.state == "ended":
         return
     node, fence, is_paused = row.node, row.fence, process.paused_by_user
-    member.reconciler.amend(
-        row.name,
-        row.id,
-        lambda now: (
-            replace(now, is_paused=is_paused)
-            # A peer that has taken the job over knows better.
-            if now.state == "waiting" or now.node == node or now.fence == fence
-            else now
-        ),
-    )
+
+    def change(now: JobRow) -> JobRow:
+        # A peer that has taken the job over knows better, and a waiting job may be paused anew.
+        is_current = now.fence == fence and now.state != "waiting"
+        follows = is_paused and (now.state == "waiting" or now.node == node)
+        return replace(now, is_paused=is_paused) if is_current or follows else now
+
+    member.reconciler.amend(row.name, row.id, change)
     member.wake()

@@ -413,6 +413,8 @@ class ProcessList(msgspec.Struct, frozen=True, tag="processes"):
     processes: list[Process]
     is_rent_only: bool = False
     """For `SetReserved`: whether the only top-ups are the rent while its model calls wait."""
+    is_cluster_batch: bool = False
+    """For `Kill`: whether it cancelled a batch whose jobs the cluster still has to kill."""
 
 
 class SubmitResult(msgspec.Struct, frozen=True, tag="names"):

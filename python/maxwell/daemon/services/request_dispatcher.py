@@ -440,8 +440,12 @@ class RequestDispatcher:
             case messages.Explain(name=name, bill=bill):
                 return messages.Text(self._explain(name, bill=bill))
             case messages.Kill(name, reason, cause) if self.batches.is_active(name):
+                is_spread = any(
+                    batch.cluster_job and batch.config.name == name
+                    for batch in self.batches.templates
+                )
                 self.batches.cancel(name, Cancellation("killed", reason, cause))
-                return messages.ProcessList([self._find(name)])
+                return messages.ProcessList([self._find(name)], is_cluster_batch=is_spread)
             case messages.Kill(name, reason, cause):
                 status = ExitStatus("killed", cause, reason)
                 self._kill_without_restart(self._require_active(name), status)
@@ -543,7 +547,10 @@ class RequestDispatcher:
         return with_batch_totals([process.abridged(bytes_max) for process in listed])
 
     def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
-        self._restarts.suppress(entry)
+        # For its other reasons to stop an attempt, the cluster decides what follows.
+        if entry.exit_status is None and (status.cause == "kill_requested" or not entry.epoch):
+            entry.kill_reason = status.reason or ""
+            self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._engine.placement.kill(entry.name, status)
         self._engine.placement.apply_kills()
 

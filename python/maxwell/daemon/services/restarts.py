@@ -6,15 +6,12 @@ same account funds every attempt.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN
+from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, BACKOFF_RESET_NS
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
-
-BACKOFF_RESET_NS: Final = 10_000_000_000
-"""Run time after which the backoff resets."""
 
 
 class RestartTracker:
@@ -23,23 +20,15 @@ class RestartTracker:
     def __init__(self) -> None:
         self._backoffs_ns: dict[int, int] = {}
         """The delay before each process's latest restart, by process number."""
-        self._suppressed: set[int] = set()
-
-    def suppress(self, entry: ProcessEntry) -> None:
-        """Prevents the restart of a process that was killed deliberately."""
-        if entry.config.restart != "never":
-            self._suppressed.add(entry.number)
 
     def is_suppressed(self, entry: ProcessEntry) -> bool:
         """Returns whether a process was killed deliberately or has reached a lifetime limit."""
-        return entry.limit_reached or entry.number in self._suppressed
+        return entry.limit_reached or entry.kill_reason is not None
 
     def backoff_ns(self, entry: ProcessEntry) -> int | None:
         """Returns the delay before restarting an exited process, or None for no restart."""
         last_ns = self._backoffs_ns.pop(entry.number, 0)
-        is_suppressed = self.is_suppressed(entry)
-        self._suppressed.discard(entry.number)
-        if is_suppressed or not entry.policy_restarts:
+        if self.is_suppressed(entry) or not entry.policy_restarts:
             return None
         began_ns = max(entry.registered_ns, entry.config.start_after_ns)
         if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:

@@ -22,7 +22,7 @@ from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
-from maxwell.engine.core.process_state import NODE_CRASH, ProcessEntry
+from maxwell.engine.core.process_state import NODE_CRASH, ExitStatus, ProcessEntry
 from maxwell.engine.drivers.process.crash_records import collect_usage, record_prefix
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
 from maxwell.engine.subsystems.receipts import (
@@ -155,7 +155,9 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     ledger.check({})
     waiting: dict[int, ProcessRow] = {}
     for number, row in rows.items():
-        if number in paused:
+        if row.kill_reason is not None:
+            del persistent.processes[number]
+        elif number in paused:
             row = _continued(row, paused[number], lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
         elif (
@@ -206,7 +208,7 @@ def _recover_vms(
     for pid, lease in leases.items():
         if (row := rows.get(lease.number)) is None or not row.config.vm:
             continue
-        if (saved := row.paused_vm) is not None and saved.is_intact(state):
+        if (saved := row.paused_vm) and row.kill_reason is None and saved.is_intact(state):
             if pid in disks:
                 disks[pid].remove()  # The checkpoint has the drives.
             if row.is_moved_vm:
@@ -341,6 +343,8 @@ def _exit_record(
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - began_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
     entry.exit_status = NODE_CRASH
+    if row.kill_reason is not None:
+        entry.exit_status = ExitStatus("killed", "kill_requested", row.kill_reason)
     entry.warnings = [warning] if warning else []
     if gpu is not None:
         entry.gpu, entry.gpus = gpu, tuple(gpu.bill.cards.split(","))

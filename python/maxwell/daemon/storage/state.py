@@ -106,6 +106,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """Whether the cluster submitted the process with a checkpoint, which a restart deletes."""
     paused_by: Role | None = None
     """The author of the `maxwell pause` that applies to the job, if any."""
+    kill_reason: str | None = None
+    """Set if the job was killed, and had not exited yet."""
     paused_vm: PausedVm | None = None
     ports: dict[int, int] = {}
     """The host port that each published port had last."""
@@ -249,6 +251,7 @@ class PersistentState:
             ports=entry.last_ports,
             is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
             paused_by=entry.paused_by,
+            kill_reason=entry.kill_reason,
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )
 

@@ -242,6 +242,8 @@ class ProcessEntry:
         """Whether a command has exited or been told to, so that it must not be kept frozen."""
         self.thermal_quota_ppm = PPM
         """The share of each core that the node's temperature leaves to automatic bidders."""
+        self.kill_reason: str | None = None
+        """Set once the job has been killed for good, so that not even a crash restarts it."""
         self.kill_status: ExitStatus | None = None
         """The status that a kill request asked for, if the command has received one."""
         self.fleet_warnings: tuple[str, ...] = ()
