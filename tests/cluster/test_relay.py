@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from maxwell.cluster.transport import relay
@@ -86,9 +87,12 @@ def test_oversized_message_is_not_mistaken_for_a_failed_node(tmp_path: Path) -> 
         client = await connect(url, "one")
         try:
             await relay.Relay(client).serve("one", json_response("x" * (2 << 20)))
-            for body, text in ((bytes(2 << 20), "a request of"), (b"", "its response of")):
-                with pytest.raises(MaxwellError, match=f"{text} .* too large"):
-                    await relay.Relay(client).request("one", "POST", "/", body)
+            with pytest.raises(MaxwellError, match=r"a request of .* too large"):
+                await relay.Relay(client).request("one", "POST", "/", bytes(2 << 20))
+            assert len((await relay.Relay(client).request("one", "POST", "/")).body) > 2 << 20
+            older_request = msgspec.msgpack.encode(["POST", "/", "", b"", "", False])
+            reply = await client.request(relay.subject_of("one"), older_request, timeout=HANG_S)
+            assert b"too large for the NATS server's `max_payload`" in reply.data
         finally:
             await client.close()
 

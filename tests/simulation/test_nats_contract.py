@@ -620,7 +620,7 @@ async def test_relay_reports_an_absent_peer_and_an_oversized_request(nats):
     peer = await serve(nats, repeat)
     for node, body, code, cause in (
         ("c", b"x", "MX2031", errors.NoRespondersError),
-        ("b", bytes(PAYLOAD_BYTES_MAX), "MX1006", errors.MaxPayloadError),
+        ("b", bytes(PAYLOAD_BYTES_MAX), "MX1006", type(None)),
     ):
         with pytest.raises(MaxwellError) as caught:
             await peer.request(node, "POST", "/", body)
@@ -638,7 +638,7 @@ async def test_relay_ends_a_response_once_its_reader_leaves(nats, monkeypatch):
         try:
             await send({"type": "http.response.start", "status": 200, "headers": []})
             while True:
-                body = bytes(relay.CHUNK_BYTES)
+                body = bytes(relay.CHUNK_BYTES_MAX)
                 await send({"type": "http.response.body", "body": body, "more_body": True})
         finally:
             ended.set()

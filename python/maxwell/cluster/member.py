@@ -36,6 +36,7 @@ from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.join_option_validation import redact_url
+from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.daemon.rpc import messages
@@ -118,6 +119,7 @@ class Member:
         self.job_listeners: list[Callable[[str], None]] = []
         """Called with a job's name when its cached row may have changed."""
         self._is_denied = False
+        self.nats_warnings: Final = NatsWarnings(config.url, log)
         self._store_tasks: set[asyncio.Task[None]] = set()
         self.env: Final = EnvEncryption(self.reconciler, config.env_key_file)
         self.files: Final = JobFiles(self, uploads)
@@ -226,16 +228,13 @@ class Member:
         await self.thermal.run(await store.shared_key())
 
     async def _connect(self) -> Client:
-        is_logged = False
         while True:
             try:
                 return await self._host.connect(
                     self._config.url, self.name, on_denied=self._on_permission_denied, log=log
                 )
             except MaxwellError as error:
-                if not is_logged:
-                    log(f"{error.message}; retrying (hint: {error.hint})")
-                    is_logged = True
+                self.nats_warnings.on_connect_error(error)
                 await asyncio.sleep(1)
 
     def _on_permission_denied(self, violation: str) -> None:
@@ -398,12 +397,9 @@ class Member:
 
     async def _maintain_stream(self, store: ClusterStore) -> None:
         """Periodically upgrades the stream's settings, logging each problem once."""
-        logged: set[str] = set()
         while True:
             with suppress(TimeoutError, NatsError):
-                for warning in set(await store.upgrade_stream()) - logged:
-                    logged.add(warning)
-                    log(warning)
+                await self.nats_warnings.check(store, self.client)
             await asyncio.sleep(STREAM_CHECK_INTERVAL_S)
             if self.reconciler.successor_of("") == self.name:
                 await self.load_nodes()  # A node of an earlier release does not announce itself.

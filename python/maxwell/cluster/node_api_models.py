@@ -33,6 +33,8 @@ class Membership(msgspec.Struct, kw_only=True, frozen=True):
     has_lease: bool
     missing_nodes: list[str]
     """The nodes that are down and whose accounts have not been taken over."""
+    warnings: list[str] = []
+    """Why the node cannot join, or the NATS settings that put the cluster's records at risk."""
 
 
 class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):

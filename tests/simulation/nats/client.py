@@ -64,10 +64,6 @@ class Client:
     def is_reconnecting(self):
         return self._connection is None and not self.is_closed
 
-    @property
-    def max_payload(self):
-        return self._broker.max_payload
-
     def jetstream(self, **options):
         return _JetStreamContext(self, **options)
 
@@ -202,6 +198,7 @@ class Client:
 
     def _open(self):
         self.stats["reconnects"] += 1
+        self.max_payload = self._broker.max_payload
         self._connection = Connection(self._network, self._server.link(self.name), self)
         self._server.accept(self._connection)
         self._send(self._broker.subscribe, RESPONSES, f"{self._inbox_prefix}.*")

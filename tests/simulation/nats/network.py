@@ -3,8 +3,11 @@
 import asyncio
 import contextvars
 import itertools
+import math
 from collections import deque
 from dataclasses import dataclass
+
+from simulation.nats.protocol import Message
 
 
 class Network:
@@ -51,6 +54,8 @@ class Link:
     outbound_s: float = 0
     inbound_s: float = 0
     reply_loss: float = 0
+    bytes_per_s: float = math.inf
+    """The speed at which messages travel in each direction, one after the other."""
 
 
 class Pipe:
@@ -60,10 +65,13 @@ class Pipe:
         self._network, self._link, self._context = network, link, context
         self._loop = network.loop
         self._calls = deque()
+        self._idle_s = 0
         self._is_scheduled = False
 
     def send(self, delay_s, function, *args):
-        due = self._loop.time() + delay_s + self._network.latency()
+        size_bytes = sum(arg.size for arg in args if isinstance(arg, Message))
+        self._idle_s = max(self._idle_s, self._loop.time()) + size_bytes / self._link.bytes_per_s
+        due = self._idle_s + delay_s + self._network.latency()
         self._calls.append((due, function, args))
         self.resume()
 

@@ -1,9 +1,11 @@
 """The simulated NATS server and its fault controls."""
 
 import asyncio
+import math
 
 from maxwell.cluster.transport.connection import unreachable_error
 from maxwell.cluster.transport.join_option_validation import redact_url
+from maxwell.cluster.transport.payload_limit import check_server_limit
 from simulation.nats.broker import Broker
 from simulation.nats.client import Client
 from simulation.nats.jetstream import JetStream
@@ -60,6 +62,7 @@ class NatsServer:
             raise unreachable_error(url, "TimeoutError")
         if not self.is_running:
             raise unreachable_error(url, "connection refused")
+        check_server_limit(self._broker.max_payload)
         client = Client(self, self._network, self._broker, redact_url(url), name, log)
         self.clients.append(client)
         return client
@@ -92,6 +95,10 @@ class NatsServer:
         link = self.link(name)
         link.outbound_s, link.inbound_s = outbound_s, inbound_s
 
+    def throttle(self, name, bytes_per_s):
+        """Limits the speed of the client's link. It stays connected, however slow."""
+        self.link(name).bytes_per_s = bytes_per_s
+
     # Faults of the server.
 
     def stall_jetstream(self, is_on):
@@ -115,7 +122,7 @@ class NatsServer:
         self._jetstream.is_full = value
 
     def limit_payload(self, bytes_max):
-        """Changes the server's `max_payload`."""
+        """Changes the server's `max_payload`. Clients learn it only when they reconnect."""
         self._broker.max_payload = bytes_max
 
     def stop(self):
@@ -144,6 +151,7 @@ class NatsServer:
         """Ends all faults, and starts the server. Messages that are already delayed stay late."""
         for name in self._links:
             self.delay(name)
+            self.throttle(name, math.inf)
             self.lose_replies(name, 0)
             self.heal(name)
         self.stall_jetstream(False)

@@ -116,6 +116,8 @@ def _with_outage(nodes: list[ClusterNode], status: Membership | None) -> list[Cl
     """Replaces outdated states and prints a warning if the node has lost its cluster."""
     from maxwell.cluster.node_api_models import ClusterNode
 
+    for warning in status.warnings if status else ():
+        print_warning(warning)
     if status is None or status.state == "joined":
         if any(node.is_stale for node in nodes):
             print_warning("the state of the nodes could not be read from NATS")

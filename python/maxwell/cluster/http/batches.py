@@ -33,6 +33,7 @@ from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.cluster.http.row_updates import local_only_text
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
+from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import (
     BatchJobExit,
@@ -390,7 +391,9 @@ class BatchSubmitter:
         request = GetTasks(job.batch.state.name, job.index - 1, count_max=1)
         (task,) = (await self._engine.request(request, TaskPage)).tasks
         values = [task.values[column] for column in job.batch.tasks.columns]
-        return job.batch.filled(values, self._member.env)
+        row = job.batch.filled(values, self._member.env)
+        check_new_job(row, self._member.relay.payload_bytes_max)
+        return row
 
     async def _fund(self, job: BatchJob) -> str:
         """Waits for a share of a reservation; returns an empty string if the batch is killed.

@@ -44,6 +44,7 @@ def membership_of(member: Member) -> Membership:
         reason=reason and f"node {member.name} {reason}",
         is_connected=is_connected,
         has_lease=has_lease,
+        warnings=member.nats_warnings.current,
         missing_nodes=sorted(
             name
             for name, row in reconciler.members.items()

@@ -15,6 +15,7 @@ from maxwell.cluster.core import actions, row_versions
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.transport.jetstream import ALL_KEYS, ClusterStore, key_of
+from maxwell.cluster.transport.payload_limit import fit_row
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ class RowSync:
         wakeup: set when a reconciliation pass is due.
     """
 
+    _client: Client
+
     def __init__(self, member: MemberContext) -> None:
         self._member, self._reconciler = member, member.reconciler
         self.store: ClusterStore | None = None
@@ -54,6 +57,8 @@ class RowSync:
         self._sync_due_ms = member.now_ms() + FIRST_SYNC_MS
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
+        self._oversized: set[str] = set()
+        """The errors that have been logged about rows above the server's payload limit."""
 
     def connect(self, client: Client) -> ClusterStore:
         """Creates the store."""
@@ -77,6 +82,7 @@ class RowSync:
             log("JetStream state was rolled back; restoring this node's cached rows")
             reconciler.on_rollback(now_ms())
 
+        self._client = client
         store = self.store = ClusterStore(
             client,
             partial(on_node, reconciler.on_node_update),
@@ -252,9 +258,16 @@ class RowSync:
                 with suppress(NodeError):  # Already logged.
                     await self.write(action)
             case actions.Announce():
-                await self.store.announce(action)
+                try:
+                    await self.store.announce(action)
+                except NodeError as error:
+                    self._log_oversized(error)
             case actions.Notify(nodes, row, revision):
-                data = row_versions.encode_with_revision(row, revision)
+                try:
+                    data = row_versions.encode_with_revision(fit_row(row, self._client), revision)
+                except NodeError as error:
+                    self._log_oversized(error)
+                    return
                 for node in nodes:
                     await self._member.relay.notify(node, data)
             case actions.ReadJob(name):
@@ -270,7 +283,7 @@ class RowSync:
         """Writes to the cluster store; returns the revision, or None on conflict or timeout.
 
         Raises:
-            NodeError: MX2034 if JetStream is full.
+            NodeError: MX2034 if JetStream is full, MX1006 if the row exceeds `max_payload`.
         """
         assert self.store is not None
         revision = None
@@ -284,7 +297,9 @@ class RowSync:
                     lambda: store.last_revision >= revision, timeout_s=WATCH_TIMEOUT_S
                 )
         except NodeError as error:
-            if not self._is_full:
+            if error.code == "MX1006":
+                self._log_oversized(error)
+            elif not self._is_full:
                 self._is_full = True
                 log(
                     f"{error.message}; jobs will wait until space is available (hint: {error.hint})"
@@ -294,6 +309,11 @@ class RowSync:
             self._reconciler.on_write_result(action, revision, self._member.now_ms())
             self.wake(action.row.name if isinstance(action, actions.WriteJob) else "")
         return revision
+
+    def _log_oversized(self, error: NodeError) -> None:
+        if error.message not in self._oversized:
+            self._oversized.add(error.message)
+            log(f"{error.message} (hint: {error.hint})")
 
     async def invalidate_writes(self, name: str) -> None:
         """Tries to advance a job's revision without a change, so that delayed writes conflict."""

@@ -23,6 +23,7 @@ from maxwell.cluster.transport.jetstream import (
     SUBJECTS,
     key_of,
 )
+from maxwell.cluster.transport.payload_limit import data_bytes_max
 from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
@@ -146,9 +147,10 @@ class LedgerStore:
 
     async def _write_chunks(self, home: str, version: Version, rows: Rows) -> Version:
         data, count = _pack(rows), version.count
-        for start in range(0, len(data), CHUNK_BYTES):
+        chunk_bytes = min(CHUNK_BYTES, data_bytes_max(self._client))
+        for start in range(0, len(data), chunk_bytes):
             subject = _subject(home, version.generation, count)
-            await self._publish(subject, data[start : start + CHUNK_BYTES], None)
+            await self._publish(subject, data[start : start + chunk_bytes], None)
             count = self._known.setdefault(home, {})[version.generation] = count + 1
         return replace(version, count=count, tail={})
 

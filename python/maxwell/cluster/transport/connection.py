@@ -9,6 +9,7 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.nats_client import ReconnectingClient
+from maxwell.cluster.transport.payload_limit import check_server_limit
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -59,6 +60,11 @@ class Client(Protocol):
         ...
 
     @property
+    def max_payload(self) -> int:
+        """The latest server's limit on a message with its headers, in bytes."""
+        ...
+
+    @property
     def stats(self) -> Mapping[str, int]:
         """Counters that the client updates in place, including `reconnects`."""
         ...
@@ -104,28 +110,29 @@ async def connect(
             system or by SSL_CERT_FILE.
         name: the node name, used as the inbox prefix so that replies can be kept private.
         on_denied: called with the text of each permission violation.
-        log: called with a message when the connection is lost, rejected or restored.
+        log: called with a message when the connection is lost, rejected or restored, and with
+            the client's other errors.
 
     Raises:
-        NodeError: MX2030 if the connection fails.
+        NodeError: MX2030 if the connection fails, or the server's `max_payload` is too small.
     """
     last: list[Exception] = []
-    logged: set[type[Exception]] = set()
+    logged: set[tuple[object, bool]] = set()
 
     async def note(error: Exception) -> None:
-        """Records the latest connection error and reports permission violations."""
+        """Records the latest error, and reports each kind once per connection."""
         last[:] = [error]
+        kind = (str(error) if type(error) is NatsError else type(error), client.is_connected)
         if "permissions violation" in str(error).lower():
             if not any(subject in str(error).lower() for subject in _OPTIONAL_SUBJECTS):
                 on_denied(str(error).removeprefix("nats: "))
-        elif (
-            client.options["allow_reconnect"]
-            and not client.is_connected
-            and type(error) not in logged
-        ):
-            logged.add(type(error))
+        elif client.options["allow_reconnect"] and kind not in logged:
+            logged.add(kind)
             reason = str(error).removeprefix("nats: ") or type(error).__name__
-            log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
+            if client.is_connected:
+                log(f"error on the connection to NATS at {redact_url(url)}: {reason}")
+            else:
+                log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
 
     async def on_reconnected() -> None:
         logged.clear()
@@ -133,7 +140,7 @@ async def connect(
 
     servers = [server.strip() for server in url.split(",")]
     client = cast("Any", ReconnectingClient())
-    tls = tls_context(url)
+    tls, is_usable = tls_context(url), False
     try:
         await client.connect(
             servers=servers,
@@ -150,6 +157,9 @@ async def connect(
             error_cb=note,
             reconnected_cb=on_reconnected,
         )
+        await client.flush()  # An account's own payload limit arrives after the handshake.
+        check_server_limit(client.max_payload)
+        is_usable = True
     except (TimeoutError, NatsError, OSError, ValueError) as error:
         reason = last[0] if last else error
         if "authorization" in f"{type(reason).__name__} {reason}".lower():
@@ -161,7 +171,7 @@ async def connect(
             ) from error
         raise unreachable_error(url, str(reason) or type(reason).__name__) from error
     finally:
-        if not client.is_connected:
+        if not is_usable:
             await client.close()  # The client leaks its socket after a rejected connection.
     client.options |= {
         "allow_reconnect": True,

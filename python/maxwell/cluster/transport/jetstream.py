@@ -17,6 +17,7 @@ from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFound
 
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
+from maxwell.cluster.transport.payload_limit import fit_row
 from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.errors import NodeError
 from maxwell.units import NS_PER_S
@@ -135,14 +136,14 @@ class ClusterStore:
                 with suppress(NotFoundError):
                     await self._js.get_last_msg(STREAM, f"{SUBJECTS}{KEY}")
                 self._reads_leader = True
-        is_clustered = info.cluster is not None and bool(info.cluster.name)
         if (
-            is_clustered
-            and info.config.num_replicas == 1
+            is_clustered(info)
+            and info.config.num_replicas < REPLICAS
             and not await self._set("num_replicas", value=REPLICAS)
         ):
+            count = "one replica" if info.config.num_replicas == 1 else "two replicas"
             warnings.append(
-                f"the cluster state has only one replica; once {REPLICAS} NATS servers are up, run "
+                f"the cluster state has only {count}; once {REPLICAS} NATS servers are up, run "
                 f"`nats stream edit {STREAM} --replicas {REPLICAS}`"
             )
         return warnings
@@ -180,14 +181,15 @@ class ClusterStore:
         """Writes a row and returns its revision, or None on conflict or timeout.
 
         Raises:
-            NodeError: MX2034 if JetStream is full or the row is too large.
+            NodeError: MX2034 if JetStream is full or the row is too large for the stream, MX1006
+                if it is too large for the server.
         """
         kind = "node" if isinstance(action.row, NodeRow) else "job"
         headers = {"Nats-Expected-Last-Subject-Sequence": str(action.last)}
         subject = f"{SUBJECTS}{key_of(kind, action.row.name)}"
         if not self._client.is_connected:
             return None  # The client would buffer the write and send it when it is stale.
-        data = row_versions.encode_row(action.row)
+        data = row_versions.encode_row(fit_row(action.row, self._client))
         sent_s = self._clock.boot_ns() / NS_PER_S
         try:
             revision: int = (await self._js.publish(subject, data, headers=headers)).seq
@@ -232,8 +234,13 @@ class ClusterStore:
         return any(at_s > since_s and revision < expected for at_s, revision in self._heartbeats)
 
     async def announce(self, action: Announce) -> None:
-        """Publishes a node's row and its revision under a key that every node watches."""
-        data = row_versions.encode_with_revision(action.row, action.revision)
+        """Publishes a node's row and its revision under a key that every node watches.
+
+        Raises:
+            NodeError: see `fit_row`.
+        """
+        row = fit_row(action.row, self._client)
+        data = row_versions.encode_with_revision(row, action.revision)
         if self._client.is_connected:
             with suppress(TimeoutError, NatsError):  # The reconciler repeats it.
                 await self._js.publish(f"{SUBJECTS}{key_of('member', action.row.name)}", data)
@@ -404,6 +411,11 @@ async def create_stream(js: Any, config: StreamConfig) -> StreamConfig:  # noqa:
             if error.err_code not in _NO_REPLICAS:
                 raise
             return (await js.add_stream(config, num_replicas=1)).config
+
+
+def is_clustered(info: StreamInfo) -> bool:
+    """Returns whether a stream's server is part of a NATS cluster."""
+    return info.cluster is not None and bool(info.cluster.name)
 
 
 def _is_from_leader(info: StreamInfo) -> bool:

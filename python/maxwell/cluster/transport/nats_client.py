@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from nats.aio.client import Client
 from nats.errors import Error as NatsError
 
 from maxwell.cluster.transport.credentials import load_credentials
-from maxwell.errors import ConfigError
+from maxwell.cluster.transport.payload_limit import check_server_limit
+from maxwell.errors import MaxwellError
 
 
 class ReconnectingClient(Client):
-    """Reconnects after server errors, and reloads credentials for each connection."""
+    """Reconnects after server errors, reloads credentials, and tracks the payload limit."""
+
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
+        # The base class misses an account's or user's limit, which follows the handshake.
+        if info.get("max_payload", 0) > 0:
+            self._max_payload = info["max_payload"]
+        await super()._process_info(info, initial_connection)
 
     async def _process_err(self, err_msg: str) -> None:
         if "permissions violation" in err_msg.lower() or not self.options["allow_reconnect"]:
@@ -23,8 +32,10 @@ class ReconnectingClient(Client):
 
     def _connect_command(self) -> bytes:
         try:
+            if self.options["allow_reconnect"]:
+                check_server_limit(self.max_payload)  # The client then tries another server.
             credentials = load_credentials()
-        except ConfigError as error:
+        except MaxwellError as error:
             raise NatsError(error.message) from error
         if credentials is not None:
             self._auth_configured = True

@@ -1,7 +1,8 @@
 """Tunnels HTTP requests between cluster nodes over NATS.
 
 A short response is one message. A long one is streamed in acknowledged chunks, which provides
-backpressure and detects disconnected readers.
+backpressure and detects disconnected readers. A request above the server's payload limit is sent
+in parts.
 """
 
 from __future__ import annotations
@@ -13,11 +14,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 from nats.errors import Error as NatsError
-from nats.errors import MaxPayloadError
 
 from maxwell.api.models import Error
 from maxwell.api.node_address import Address
 from maxwell.client import requests
+from maxwell.cluster.transport.pacing import CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, next_chunk_bytes
+from maxwell.cluster.transport.payload_limit import LIMIT_HINT, data_bytes_max
 from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import ConfigError, NodeError
 
@@ -29,9 +31,10 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.transport.connection import Client, Message, Subscription
 
-CHUNK_BYTES: Final = 256 << 10
+REQUEST_BYTES_MAX: Final = 1 << 20
+"""Maximum size of a request that is sent in parts, which the peer holds in memory."""
 HEAD_BYTES_MAX: Final = 512 << 10
-"""Maximum body size in the first message of a response. NATS allows 1 MiB per message."""
+"""Maximum body size in the first message of a response that was produced in one piece."""
 RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for the start of a response."""
 STREAM_AFTER_S: Final = 0.1
@@ -43,6 +46,8 @@ STALL_MAX_S: Final = 86_400.0
 """The longest wait for a stalled reader."""
 _STALLED: Final = b"stalled"
 _PING_SUFFIX: Final = ".ping"
+_PARTS_PATH: Final = "/v1/cluster/request-parts"
+"""Takes a part of an encoded request by POST, and the last one by PUT. Older nodes answer 404."""
 _NOTIFICATION: Final = b"\xc1"
 """The first byte of a notification, which MessagePack never uses."""
 
@@ -58,6 +63,8 @@ class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
     """The subject for streamed chunks. If empty, the response is a single message."""
     answers_pings: bool = False
     """Older nodes ignore this field."""
+    overflow_inbox: str = ""
+    """Without `inbox`, the subject for what exceeds a single message. Older nodes ignore it."""
 
 
 class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -85,6 +92,13 @@ class Relay:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._response_tasks: set[asyncio.Task[None]] = set()
+        self._parts: dict[str, bytes] = {}
+        """The received parts of requests, by an ID that the sender chose."""
+
+    @property
+    def payload_bytes_max(self) -> int:
+        """The server's `max_payload`."""
+        return self._client.max_payload
 
     @property
     def is_connected(self) -> bool:
@@ -106,11 +120,31 @@ class Relay:
             if message.data.startswith(_NOTIFICATION):
                 on_notification(message.data[len(_NOTIFICATION) :])
                 return
-            task = asyncio.create_task(_Responder(self._client, app, message).respond())
+            request = _request_decoder.decode(message.data)
+            if (
+                request.path == _PARTS_PATH
+                and (request := await self._join(request, message)) is None
+            ):
+                return
+            task = asyncio.create_task(_Responder(self._client, app, message, request).respond())
             self._response_tasks.add(task)
             task.add_done_callback(self._response_tasks.discard)
 
         return await self._client.subscribe(subject_of(node), cb=take)
+
+    async def _join(self, part: RelayRequest, message: Message) -> RelayRequest | None:
+        """Returns the request that a part completes, or else acknowledges the part."""
+        key, _, offset = part.query.partition(" ")
+        received = self._parts.pop(key, b"")
+        if len(received) != int(offset):
+            return None  # This node has restarted, or the parts have expired. The sender times out.
+        if part.method == "PUT":
+            return _request_decoder.decode(received + part.body)
+        if not received:
+            asyncio.get_running_loop().call_later(ACK_TIMEOUT_S, self._parts.pop, key, None)
+        self._parts[key] = received + part.body
+        await message.respond(_encode(RelayResponse(HTTPStatus.ACCEPTED.value, "", b"")))
+        return None
 
     async def request(
         self,
@@ -127,16 +161,8 @@ class Relay:
             NodeError: MX2031 if the peer is unreachable.
             MaxwellError: the error returned by the peer.
         """
-        if method != "GET":
-            path, _, query = path.partition("?")
-            return await self._request(node, RelayRequest(method, path, query, body), timeout_s)
-        head, chunks = await self.stream(node, path, timeout_s=timeout_s)
-        try:
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                content = b"".join([chunk async for chunk in chunks])
-        except (TimeoutError, NatsError) as error:
-            raise _unresponsive_error(node) from error
-        return RelayResponse(head.status, head.kind, content)
+        head, chunks = await self._open(node, method, path, body, timeout_s=timeout_s)
+        return RelayResponse(head.status, head.kind, await _read_all(node, chunks))
 
     async def stream(
         self,
@@ -151,6 +177,18 @@ class Relay:
         With `may_stall`, the peer waits until the caller closes the iterator, for
         example while a client's pager is not reading.
         """
+        return await self._open(node, "GET", path, b"", timeout_s=timeout_s, may_stall=may_stall)
+
+    async def _open(
+        self,
+        node: str,
+        method: str,
+        path: str,
+        body: bytes,
+        *,
+        timeout_s: float,
+        may_stall: bool = False,
+    ) -> tuple[RelayResponse, AsyncGenerator[bytes]]:
         path, _, query = path.partition("?")
         inbox, is_stalled = self._client.new_inbox(), False
 
@@ -167,7 +205,10 @@ class Relay:
                     stack.push_async_callback(_unsubscribe, pings)
             except NatsError as error:
                 raise _unresponsive_error(node) from error
-            request = RelayRequest("GET", path, query, b"", inbox, may_stall)
+            if method == "GET":
+                request = RelayRequest(method, path, query, b"", inbox, may_stall)
+            else:
+                request = RelayRequest(method, path, query, body, overflow_inbox=inbox)
             head = await self._request(node, request, timeout_s)
             subscriptions = stack.pop_all()
 
@@ -186,27 +227,45 @@ class Relay:
                         return
                     yield message.data
 
+        if head.status >= requests.ERROR_STATUS_MIN:
+            error = requests.RawResponse(head.status, await _read_all(node, chunks()))
+            raise requests.decode_error(Address(host=node), error)
         return head, chunks()
 
     async def _request(self, node: str, request: RelayRequest, timeout_s: float) -> RelayResponse:
         try:
-            reply = await self._client.request(
-                subject_of(node), _encode(request), timeout=timeout_s
-            )
-        except MaxPayloadError as error:
-            raise ConfigError(
-                f"a request of {len(request.body):,} bytes is too large to forward to node {node}",
-                code="MX1006",
-                hint="shorten it, or send it to that node",
-            ) from error
+            if len(data := _encode(request)) > self._client.max_payload:
+                data = await self._send_parts(node, data, timeout_s)
+            reply = await self._client.request(subject_of(node), data, timeout=timeout_s)
         except (TimeoutError, NatsError) as error:
             raise _unresponsive_error(node) from error
-        head = _response_decoder.decode(reply.data)
-        if head.status >= requests.ERROR_STATUS_MIN:
-            raise requests.decode_error(
-                Address(host=node), requests.RawResponse(head.status, head.body)
-            )
-        return head
+        return _response_decoder.decode(reply.data)
+
+    async def _send_parts(self, node: str, data: bytes, timeout_s: float) -> bytes:
+        """Sends all but the last part of an encoded request, and returns the message for that."""
+        too_large = f"a request of {len(data):,} bytes is too large to forward to node {node}"
+        if len(data) > REQUEST_BYTES_MAX:
+            raise ConfigError(too_large, code="MX1006", hint="shorten it, or send it to that node")
+        key, start = self._client.new_inbox(), 0
+        while (end := start + data_bytes_max(self._client)) < len(data):
+            part = _encode(RelayRequest("POST", _PARTS_PATH, f"{key} {start}", data[start:end]))
+            reply = await self._client.request(subject_of(node), part, timeout=timeout_s)
+            if _response_decoder.decode(reply.data).status != HTTPStatus.ACCEPTED:
+                raise ConfigError(
+                    f"{too_large} within the NATS server's `max_payload`",
+                    code="MX1006",
+                    hint=f"upgrade that node, or {LIMIT_HINT}",
+                )
+            start = end
+        return _encode(RelayRequest("PUT", _PARTS_PATH, f"{key} {start}", data[start:]))
+
+
+async def _read_all(node: str, chunks: AsyncGenerator[bytes]) -> bytes:
+    try:
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            return b"".join([chunk async for chunk in chunks])
+    except (TimeoutError, NatsError) as error:
+        raise _unresponsive_error(node) from error
 
 
 async def _unsubscribe(subscription: Subscription) -> None:
@@ -223,12 +282,12 @@ def _unresponsive_error(node: str) -> NodeError:
     )
 
 
-def _too_large(response: RelayResponse) -> RelayResponse:
-    """Returns the error that replaces a response which does not fit in one message."""
+def _too_large(response: RelayResponse, size_bytes: int) -> RelayResponse:
+    """Returns the error for an older node, which needs this response in one message."""
     error = Error(
         code="MX1006",
-        message=f"the node handled the request, but its response of {len(response.body):,} bytes "
-        f"(status {response.status}) is too large to forward",
+        message=f"the node handled the request, but its response of {size_bytes:,} bytes "
+        f"(status {response.status}) is too large for the NATS server's `max_payload`",
         hint="send the request to the node that runs the job",
     )
     return RelayResponse(HTTPStatus.BAD_GATEWAY.value, response.kind, msgspec.json.encode(error))
@@ -237,9 +296,13 @@ def _too_large(response: RelayResponse) -> RelayResponse:
 class _Responder:
     """Adapts one relayed request to ASGI."""
 
-    def __init__(self, client: Client, app: ASGIApp, message: Message) -> None:
+    def __init__(
+        self, client: Client, app: ASGIApp, message: Message, request: RelayRequest
+    ) -> None:
         self._client, self._app, self._message = client, app, message
-        self._request = _request_decoder.decode(message.data)
+        self._request = request
+        self._inbox = request.inbox or request.overflow_inbox
+        self._head_bytes_max = HEAD_BYTES_MAX
         self._head = RelayResponse(500, "", b"")
         self._content = bytearray()
         self._response_started = asyncio.Event()
@@ -271,17 +334,18 @@ class _Responder:
             )
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await self._response_started.wait()  # A busy node may not have set the status yet.
-            size = HEAD_BYTES_MAX if request.inbox else len(self._content)
+            size = data_bytes_max(self._client)
+            if request.inbox:
+                size = min(size, self._head_bytes_max)
+            elif not self._inbox and len(self._content) > size:
+                await self._message.respond(_encode(_too_large(self._head, len(self._content))))
+                return
             head, content = self._head, bytes(self._content[:size])
             del self._content[:size]
             self._writable.set()
             has_more = bool(self._content) or not (app_task.done() or self._is_done)
             head = RelayResponse(head.status, head.kind, content, has_more)
-            try:
-                await self._message.respond(_encode(head))
-            except MaxPayloadError:
-                await self._message.respond(_encode(_too_large(head)))
-                return
+            await self._message.respond(_encode(head))
             if has_more:
                 await self._stream_body()
         except (TimeoutError, NatsError):
@@ -293,16 +357,19 @@ class _Responder:
                 await app_task
 
     async def _stream_body(self) -> None:
+        loop, chunk_bytes = asyncio.get_running_loop(), CHUNK_BYTES_MIN
         while True:
             await self._has_content.wait()
-            chunk = bytes(self._content[:CHUNK_BYTES])
-            del self._content[:CHUNK_BYTES]
-            if len(self._content) < CHUNK_BYTES:
+            chunk = bytes(self._content[: min(chunk_bytes, data_bytes_max(self._client))])
+            del self._content[: len(chunk)]
+            if len(self._content) < CHUNK_BYTES_MAX:
                 self._writable.set()
             if not self._content and not self._is_done:
                 self._has_content.clear()
             if chunk or self._is_done:
+                sent_s = loop.time()
                 await self._deliver(chunk)
+                chunk_bytes = next_chunk_bytes(chunk_bytes, len(chunk), loop.time() - sent_s)
             if not chunk and self._is_done:
                 return
 
@@ -311,7 +378,7 @@ class _Responder:
 
         A ping fails at once if the reader has left. A chunk that NATS lost still times out.
         """
-        inbox, request = self._request.inbox, self._client.request
+        inbox, request = self._inbox, self._client.request
         if not self._request.answers_pings:
             await request(inbox, chunk, timeout=ACK_TIMEOUT_S)
             return
@@ -350,7 +417,8 @@ class _Responder:
         if not message.get("more_body", False):
             self._finish()
         elif self._content:
+            self._head_bytes_max = CHUNK_BYTES_MIN  # The speed of the link is not known yet.
             self._has_content.set()
-        if len(self._content) >= CHUNK_BYTES and self._request.inbox and not self._is_done:
+        if len(self._content) >= CHUNK_BYTES_MAX and self._request.inbox and not self._is_done:
             self._writable.clear()
             await self._writable.wait()

@@ -1,0 +1,110 @@
+"""Finds the NATS settings that keep a node out of its cluster or can lose acknowledged writes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from nats.errors import Error as NatsError
+from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType
+
+from maxwell.cluster.transport import jetstream, work_queue
+from maxwell.util.ip_classification import is_loopback
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from nats.js.api import StreamConfig
+
+    from maxwell.cluster.transport.connection import Client
+    from maxwell.errors import MaxwellError
+
+_UNKNOWN_SYNC: Final = (
+    "NATS does not show clients its `sync_interval`; unless it is `always`, a power failure can "
+    "lose acknowledged writes"
+)
+_SINGLE_SERVER: Final = (
+    f"NATS has a single server; run {jetstream.REPLICAS} to survive the loss of its machine"
+)
+
+
+class NatsWarnings:
+    """Logs each problem with the servers at `url` once.
+
+    Attributes:
+        current: the problems that the latest check found, for `maxwell node ls`.
+    """
+
+    def __init__(self, url: str, log: Callable[[str], None]) -> None:
+        hosts = (urlsplit(server.strip()).hostname or "" for server in url.split(","))
+        self._is_local = all(map(is_loopback, hosts))
+        self._log = log
+        self._is_joining = True
+        self._logged: set[str] = set()
+        self.current: list[str] = []
+
+    def on_connect_error(self, error: MaxwellError) -> None:
+        """Records why this node has not joined yet."""
+        self._report([f"{error.message}; retrying (hint: {error.hint})"])
+
+    async def check(self, store: jetstream.ClusterStore, client: Client) -> None:
+        """Upgrades and checks the streams. Raises `TimeoutError` or `NatsError` if it cannot."""
+        js = client.jetstream(timeout=jetstream.REQUEST_TIMEOUT_S)
+        if self._is_joining:
+            self._is_joining, self.current = False, []
+        warnings = await store.upgrade_stream()
+        info = await js.stream_info(jetstream.STREAM)
+        warnings += _lossy_settings(info.config)
+        if not self._is_local:  # These may be intended, so they are only logged.
+            self._log_once(_UNKNOWN_SYNC)
+            if not jetstream.is_clustered(info):
+                self._log_once(_SINGLE_SERVER)
+        # Nodes restore the queue's messages, but they cannot use a queue whose server is down.
+        with suppress(TimeoutError, NatsError):  # The queue and its permissions are optional.
+            queue = (await js.stream_info(work_queue.STREAM)).config
+            if queue.num_replicas < info.config.num_replicas:
+                warnings.append(
+                    "the job queue has fewer replicas than the cluster state; run `nats stream "
+                    f"edit {work_queue.STREAM} --replicas {info.config.num_replicas}`"
+                )
+        self._report(warnings)
+
+    def _report(self, warnings: list[str]) -> None:
+        self.current = warnings
+        for warning in warnings:
+            self._log_once(warning)
+
+    def _log_once(self, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            self._log(text)
+
+
+def _lossy_settings(config: StreamConfig) -> Iterator[str]:
+    """Describes the faults of a stream that an administrator has created or edited."""
+    has_size_limit = (config.max_msgs or 0) > 0 or (config.max_bytes or 0) > 0
+    for is_set, setting, remedy in (
+        (config.storage == StorageType.MEMORY, "memory storage", "recreate it with file storage"),
+        (
+            config.persist_mode == PersistMode.ASYNC,
+            "`persist_mode: async`",
+            "recreate it with the default mode",
+        ),
+        (
+            config.retention != RetentionPolicy.LIMITS,
+            "a `retention` other than `limits`",
+            "recreate it with that policy",
+        ),
+        (bool(config.max_age), "a `max_age`", "remove that limit"),
+        (
+            has_size_limit and config.discard == DiscardPolicy.OLD,
+            "a size limit with `discard: old`",
+            "set `discard: new`",
+        ),
+    ):
+        if is_set:
+            yield (
+                f"the NATS stream {config.name} has {setting}, which can lose acknowledged "
+                f"writes; {remedy}"
+            )
