@@ -110,6 +110,7 @@ class Deployment:
         node.stop()
         self.start(name, is_old=False)
         self.await_versions({name: __version__})
+        set_draining(list(self.nodes.values()), name, on=False)
 
 
 def account(node, name):

@@ -17,18 +17,20 @@ import pytest
 
 from daemon.daemon_process import DaemonProcess
 from maxwell.api.log_files import STDOUT, LogWriter
+from maxwell.api.state_dir import RESERVE_FILE
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.disk_reserve import DiskReserve
 from maxwell.errors import MaxwellError, NodeError
 from support.program import await_true
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[Path]:
-    """A file system of a few megabytes."""
-    folder = tmp_path / "small"
+def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
+    """A file system of a few megabytes, or of the size that the test passes."""
+    folder, size = tmp_path / "small", getattr(request, "param", "6m")
     folder.mkdir()
-    if os.getuid() != 0 or not mounted("-t", "tmpfs", "-o", "size=6m", "tmpfs", folder):
+    if os.getuid() != 0 or not mounted("-t", "tmpfs", "-o", f"size={size}", "tmpfs", folder):
         pytest.skip("mounting is not permitted")
     yield folder
     subprocess.run(["umount", "--lazy", str(folder)], check=True)
@@ -48,13 +50,46 @@ def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
             open_accounts(node)
         assert refused.value.code == "MX2007", refused.value
         assert steady.info().state != "dead", "running processes continue"
-        assert "no data is lost" in node.log
+        assert node.client.info().problem == "the disk is full"
         (small / "filler").unlink()
         await_true("the daemon accepts work again", lambda: can_open(node))
         assert node.balances()["default"] >= before["default"], "the account receives basic income"
         steady.kill()
     assert node.returncode == 0
     assert node.credits() == node.minted
+
+
+@pytest.mark.parametrize("small", ["64m"], indirect=True)
+def test_node_records_an_exit_and_starts_again_on_a_full_disk(small: Path) -> None:
+    with DaemonProcess(small / "node") as node:
+        job = node.client.submit("samples:leech.wasm", funds="300 J", name="job")
+        fill(small / "filler")
+        job.kill()
+        assert job.wait().outcome == "killed"
+    assert node.returncode == 0
+    fill(small / "more")
+    with DaemonProcess(small / "node") as again:
+        assert [one.outcome for one in again.client.processes(ended=True)] == ["killed"]
+        assert again.client.info().problem == "the disk is full"
+        (small / "filler").unlink()
+        assert not again.client.info().problem
+        assert (small / "node" / RESERVE_FILE).stat().st_size == 4 << 20
+
+
+def test_reserve_outlasts_a_program_that_takes_all_free_space(small: Path) -> None:
+    with closing(Store(small / "node.db")) as store:
+        store.reserve = DiskReserve(small / RESERVE_FILE)
+        store.reserve.open()
+        table = store.table("rows", str)
+        for number in range(300):
+            fill(small / f"filler-{number}")
+            table[number] = "x" * 100
+            store.commit()
+        assert (len(table.load()), store.is_disk_full) == (300, True)
+        table[0] = "x" * (1 << 20)
+        with pytest.raises(NodeError, match="full"):
+            store.commit()
+    assert (small / RESERVE_FILE).stat().st_size == 192 << 10, "half is left for the next start"
 
 
 @pytest.mark.parametrize("is_new", [True, False], ids=["new", "existing"])

@@ -51,9 +51,10 @@ async def pause(node, duration_s):
 
 
 async def full_disk(node, duration_s):
-    node.disk.is_full = True
+    fault = node.world.rng.choice(["is_full", "is_on_reserve"])
+    setattr(node.disk, fault, True)
     await asyncio.sleep(duration_s)
-    node.disk.is_full = False
+    setattr(node.disk, fault, False)
     await node.start()
 
 

@@ -156,7 +156,7 @@ class Node:
 
     def on_failure(self, process, error):
         """Handles an exception that ends a process. Only a full disk excuses one."""
-        if self.disk.is_full and isinstance(error, MaxwellError | OSError):
+        if self.disk.lacks_space and isinstance(error, MaxwellError | OSError):
             self.note(f"{process} exits: {error}")
         else:
             self.world.fail_with(f"{process} of node {self.name} failed", error)
@@ -273,7 +273,8 @@ class Node:
             process.resume()
 
     def clear_faults(self):
-        self.disk.is_full, self._commit_fault = False, None
+        self.disk.is_full = self.disk.is_on_reserve = False
+        self._commit_fault = None
         self.resume()
 
     # Job events.

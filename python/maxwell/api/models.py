@@ -442,6 +442,8 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     gateway: GatewayLoad = GatewayLoad()
     rate_limits: tuple[RateLimit, ...] = ()
     """The limits that hold model calls, or did in the last five minutes."""
+    problem: str = ""
+    """Why the node's storage keeps it from accepting work; empty if it does not."""
 
     @property
     def usable_gpus(self) -> int:

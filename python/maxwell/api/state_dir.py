@@ -36,12 +36,14 @@ LOCK_FILE: Final = "node.lock"
 LOGS_DIR: Final = "logs"
 DATABASE_FILE: Final = "node.db"
 FENCE_FILE: Final = "node.fence"
+RESERVE_FILE: Final = "node.reserve"
 CORE_POWER_FILE: Final = "core-power.json"
 _KNOWN_ENTRIES: Final = {
     *(SOCKET_FILE, CONNECTION_FILE, f"{CONNECTION_FILE}.new", LOCK_FILE, LOGS_DIR, RECORDS_DIR),
     *(DATABASE_FILE, f"{DATABASE_FILE}-wal", f"{DATABASE_FILE}-shm", FENCE_FILE),
     *("token", "tls.crt", "tls.key", "uploads", "cluster.key", "cluster.lives", "jobs"),
     *("uploads.pins", "uploads.grants", "uploads.swept", "cluster.drained", CORE_POWER_FILE),
+    RESERVE_FILE,
 }
 SOCKET_PATH_BYTES_MAX: Final = 107
 """Linux's limit on the length of a Unix socket path."""

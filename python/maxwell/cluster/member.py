@@ -12,6 +12,7 @@ import os
 import secrets
 import socket
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
@@ -21,6 +22,7 @@ from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.jobs.disk_eviction import evict_jobs
 from maxwell.cluster.jobs.drain_mark import is_marked_drained, mark_drained
 from maxwell.cluster.jobs.engine_monitor import EngineMonitor
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
@@ -181,6 +183,7 @@ class Member:
                     supervise("publishing metrics", self._monitor.poll_metrics),
                     supervise("measuring load", self._monitor.poll_processes),
                     supervise("pulling jobs", self._queue.run),
+                    supervise("freeing space", partial(evict_jobs, self, Path(self._config.state))),
                     supervise("pruning jobs", self._prune_jobs),
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
@@ -214,6 +217,7 @@ class Member:
         client = self.client = await self._connect()
         self._connection_stats = client.stats
         await self.pinned.start()
+        await self.check_health()  # The first heartbeat must not ask for work or accounts in vain.
         self.relay = Relay(client)
         self._queue = QueueWorker(self, WorkQueue(client), self._execute)
         store = self._rows.connect(client)
@@ -281,6 +285,10 @@ class Member:
                 hint="check that the node can reach NATS with `maxwell node ls`",
             )
         return reconciler.nodes[self.name]
+
+    async def check_health(self) -> None:
+        """Brings `Reconciler.health` up to date."""
+        await self._monitor.refresh()
 
     # Rows; see `RowSync`.
 

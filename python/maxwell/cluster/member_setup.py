@@ -53,7 +53,13 @@ def join(
     """
     config = msgspec.json.decode(config_json, type=ClusterConfig)
     member = Member(config, engine, uploads, host or MemberHost())
-    ledger = member.ledger = LedgerReplicator(member.reconciler, engine, member.now_ms, member.wake)
+    ledger = member.ledger = LedgerReplicator(
+        member.reconciler,
+        engine,
+        member.now_ms,
+        member.wake,
+        is_needed=lambda: any(row.awaits_home for row in member.files.batch_templates),
+    )
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)

@@ -73,6 +73,8 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     gpus: int = 0
     """The number of cards that the node can assign."""
     free_gpus: int = 0
+    problem: str = ""
+    """Why the node takes no work until it recovers. Its state is then `draining`, or `fenced`."""
 
     @classmethod
     def unregistered(cls, name: str) -> ClusterNode:
@@ -106,6 +108,7 @@ class StandaloneNode(msgspec.Struct, kw_only=True, frozen=True):
     power_mw: int
     jobs: int
     version: str
+    problem: str = ""
 
 
 class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

@@ -40,7 +40,7 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
     if any(node.accounts_on for node in nodes):
         cells = [node.accounts_on or "–" for node in nodes]
         columns.append(Column(title="accounts on", cells=cells, rank=0, justify="left"))
-    return plain_lines(columns, width)
+    return plain_lines(columns, width) + _problem_lines(nodes)
 
 
 def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:
@@ -55,7 +55,12 @@ def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:
         Column(title="jobs", cells=[f"{node.jobs:,}"], rank=0),
         Column(title="version", cells=[node.version], rank=1),
     ]
-    return plain_lines(columns, width)
+    return plain_lines(columns, width) + _problem_lines([node])
+
+
+def _problem_lines(nodes: Sequence[ClusterNode | StandaloneNode]) -> list[str]:
+    """Follows the table, because a reason may be wider than it."""
+    return [f"{node.name} takes no work: {node.problem}" for node in nodes if node.problem]
 
 
 def _gpu_columns(nodes: Sequence[ClusterNode | StandaloneNode]) -> list[Column]:

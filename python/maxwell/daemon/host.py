@@ -5,10 +5,12 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
+from maxwell.api.state_dir import RESERVE_FILE
 from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.disk_reserve import DiskReserve
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.engine.job_runtime import JobRuntime
 from maxwell.util.clock import SYSTEM_CLOCK
@@ -48,6 +50,10 @@ class DaemonHost:
         meters.kill_commands()  # A process that is frozen with cgroup v1 survives a plain SIGKILL.
         kill_orphans(state)
         return meters
+
+    def disk_reserve(self, state: Path) -> DiskReserve:
+        """Returns the space that is kept free for the state directory."""
+        return DiskReserve(state / RESERVE_FILE)
 
     def open_database(self, path: Path) -> Store:
         """Opens or creates the state database; see `Store`."""

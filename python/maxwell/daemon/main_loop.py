@@ -149,7 +149,7 @@ class Daemon:
                         loop.drain()
                     loop.step(loop.wait_s())
                     self._notifier.heartbeat(
-                        lambda: status_line(loop.engine, loop.dispatcher.storage_error)
+                        lambda: status_line(loop.engine, loop.dispatcher.problem)
                     )
                 self._notifier.stopping("settling accounts")
             loop.shut_down()

@@ -70,7 +70,10 @@ def open_and_recover(
         NodeError: the database is unusable, or orphaned processes do not exit.
     """
     meters = host.reclaim(state.path)
+    reserve = host.disk_reserve(state.path)
+    reserve.open()
     store = host.open_database(state.database)
+    store.reserve = reserve
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
     power_failures = PowerFailureDetector(state.path, host.clock.boot_id())

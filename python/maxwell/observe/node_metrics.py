@@ -200,6 +200,13 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             str(node.scheduler_ejections),
         ),
         *_single_metric(
+            "storage_problem_info",
+            "gauge",
+            "1 while the node's storage keeps it from accepting work, with the reason",
+            f"{bool(node.problem):d}",
+            {"reason": node.problem},
+        ),
+        *_single_metric(
             "warnings_total", "counter", "Number of warnings logged", str(snapshot.warnings)
         ),
         *_single_metric(

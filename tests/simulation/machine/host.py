@@ -22,6 +22,7 @@ from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.engine.job_runtime import JobRuntime
 from simulation.machine.cells import ScriptedCells, Slots
+from simulation.machine.disk import Reserve
 from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.processes import MemorySocket
 from simulation.machine.supervisors import ScriptedForkClient
@@ -191,6 +192,9 @@ class SimulatedHost(DaemonHost):
         if self._node.api is not None:
             self._node.api.process.kill()
         return _Meters(self._node)
+
+    def disk_reserve(self, state):
+        return Reserve(self._node.disk)
 
     def open_database(self, path):
         return Store(path, clock=self.clock, connection_type=self._node.disk.connection_type)

@@ -65,7 +65,8 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
     if json:
         print_json(member)
     else:
-        sys.stdout.write(f"{member.name} is {member.state}\n")
+        problem = member.problem and f": {member.problem}"
+        sys.stdout.write(f"{member.name} is {member.state}{problem}\n")
     return 0
 
 
@@ -109,6 +110,7 @@ def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
         power_mw=status.power_mw,
         jobs=status.processes,
         version=status.version,
+        problem=status.problem,
     )
 
 

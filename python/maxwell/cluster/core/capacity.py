@@ -75,8 +75,9 @@ class Capacity:
 
     @property
     def is_full(self) -> bool:
-        """Whether the node has `JOBS_MAX` jobs."""
-        return len(self._cache.attempts) + len(self.claimed) >= JOBS_MAX
+        """Whether the node takes no further job, because it has `JOBS_MAX` or a problem."""
+        jobs = len(self._cache.attempts) + len(self.claimed)
+        return jobs >= JOBS_MAX or bool(self._leases.metrics.problem)
 
     @property
     def cores(self) -> int:

@@ -177,7 +177,7 @@ class LeaseManager:
     @property
     def state(self) -> NodeState:
         """The state that this node's next heartbeat reports."""
-        return "draining" if self.is_draining else "up"
+        return "draining" if self.is_draining or self.metrics.problem else "up"
 
     @property
     def is_overheated(self) -> bool:

@@ -56,6 +56,7 @@ class Ring:
         )
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
+        self._sick = frozenset(row.name for row in rows if row.problem)
         self._holders = {home: row.name for row in rows for home in row.adopted}
         self.group: Final = self._after(name, GROUP_SIZE)
         self.watched: Final = self.group if self.is_upgraded else self._after(name, len(rows))
@@ -68,6 +69,11 @@ class Ring:
     def successor_of(self, node: str) -> str:
         """Returns the next node that is up, or an empty string."""
         return next(iter(self._after(node, 1)), "")
+
+    def healthy_successor_of(self, node: str) -> str:
+        """Returns the next node that is up and has no problem, or an empty string."""
+        following = self._after(node, len(self._sick) + 1)
+        return next((name for name in following if name not in self._sick), "")
 
     def holder_of(self, home: str) -> str:
         """Returns the node that holds the accounts that were opened on `home`."""

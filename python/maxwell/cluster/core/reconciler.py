@@ -20,6 +20,7 @@ from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.capacity import Capacity
 from maxwell.cluster.core.coordination import Coordination
 from maxwell.cluster.core.gpu_queue import GpuQueue
+from maxwell.cluster.core.health import Health
 from maxwell.cluster.core.job_cache import JobCache
 from maxwell.cluster.core.job_queue import JobQueue
 from maxwell.cluster.core.job_status import killed_row
@@ -75,6 +76,7 @@ class Reconciler:
         vms = VmMoves(members, cache, leases, assignment)
         owned = OwnedJobs(members, cache, leases, assignment, vms)
         self.name: Final = name
+        self.health: Final = Health()
         self.membership, self.leases = members, leases
         self.capacity, self.assignment = capacity, assignment
         self.queue: Final = JobQueue(members, cache, leases, capacity, assignment)
@@ -176,6 +178,10 @@ class Reconciler:
         """Returns the next node that is up, or an empty string."""
         return self.membership.ring.successor_of(node)
 
+    def healthy_successor_of(self, node: str) -> str:
+        """Returns the next node that is up and has no problem, or an empty string."""
+        return self.membership.ring.healthy_successor_of(node)
+
     def holder_of(self, home: str) -> str:
         """Returns the node that holds the accounts that were opened on `home`."""
         return self.membership.ring.holder_of(home)
@@ -253,7 +259,9 @@ class Reconciler:
         if (free_gpus := self.capacity.free_gpus()) != self.metrics.free_gpus:
             self.metrics = replace(self.metrics, free_gpus=free_gpus)
             self.request_heartbeat()
-        if self._is_responsive():
+        # A node that cannot write hands its jobs and accounts over by letting its lease expire.
+        is_leaving = self.health.is_stuck(now_ms) and self.healthy_successor_of(self.name)
+        if self._is_responsive() and not is_leaving:
             self.leases.renew(now_ms, cache.attempts.values(), actions)
         if self.membership.changes != self._membership_changes:
             self._membership_changes = self.membership.changes

@@ -38,8 +38,8 @@ _RETRY_HINT: Final = (
 )
 
 T = TypeVar("T")
-_Tenure: TypeAlias = tuple[int, tuple[str, ...]] | None
-"""A node's epoch and adopted homes. Grants move only when this changes."""
+_Tenure: TypeAlias = tuple[int, tuple[str, ...], str] | None
+"""A node's epoch, adopted homes and holder. Grants move only when this changes."""
 
 
 def home_down_error(subject: str, node: str) -> NodeError:
@@ -88,7 +88,7 @@ class HomeNodes:
 
     def _tenure(self, node: str) -> _Tenure:
         row = self._member.reconciler.nodes.get(node)
-        return row and (row.epoch, row.adopted)
+        return row and (row.epoch, row.adopted, self._member.reconciler.holder_of(node))
 
     async def query(
         self, path: str, kind: type[T], nodes: Iterable[str] | None = None
@@ -115,6 +115,14 @@ class HomeNodes:
             NodeError: MX2002 if the account or node does not exist, MX2005 if several peers have
                 the name, MX2031 if a peer that may have the account does not respond.
         """
+        node, name = await self._find_account(reference)
+        reconciler = self._member.reconciler
+        row, holder = reconciler.nodes.get(node), reconciler.holder_of(node)
+        if row is not None and row.problem and holder != node and "@" not in name:
+            return holder, f"{name}@{node}"  # The node is up, but its copy is outdated.
+        return node, name
+
+    async def _find_account(self, reference: str) -> tuple[str, str]:
         name, separator, node = reference.partition("@")
         if separator:
             holder = self._member.reconciler.holder_of(node)
@@ -244,7 +252,9 @@ class HomeNodes:
 
     async def _has_grant(self, grant_id: str, *, is_active: bool) -> bool:
         """Returns whether a grant is active on this node or, unless `is_active`, has been."""
-        name = self._member.name
+        name, reconciler = self._member.name, self._member.reconciler
+        if is_active and reconciler.metrics.problem and reconciler.holder_of(name) != name:
+            return False
         if self._grant_homes.get(grant_id) == (name, self._tenure(name)):
             return True
         active = await self._engine.request(messages.ListGrants(), messages.GrantList)

@@ -83,6 +83,13 @@ def cluster_metrics_text(member: Member) -> str:
     }
     samples = [({"state": label}, str(states[state])) for state, label in STATE_LABELS.items()]
     lines = metric_lines("maxwell_cluster_members", "gauge", "Cluster nodes by state", samples)
+    problems = [
+        ({"member": row.name, "reason": row.problem}, "1")
+        for row in reconciler.members.values()
+        if row.problem
+    ]
+    text = "Nodes that take no work until they recover, with the reason"
+    lines += metric_lines("maxwell_cluster_member_problem_info", "gauge", text, problems)
     for name, (text, value) in gauges.items():
         lines += metric_lines(f"maxwell_cluster_{name}", "gauge", text, [({}, f"{value:d}")])
     return "\n".join(lines) + "\n"

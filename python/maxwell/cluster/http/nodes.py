@@ -163,5 +163,6 @@ class NodeHandlers:
             runs_vms=row.runs_vms,
             has_lease=member.reconciler.has_lease(member.now_ms()) if is_here else None,
             is_stale=is_stale,
+            problem=row.problem,
             accounts_on=None if holder == row.name else holder,
         )

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.capacity import ProcessLoad
+from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import BatchRoom, GetBatchRoom
@@ -64,18 +65,26 @@ class EngineMonitor:
         reconciler.metrics = replace(reconciler.metrics, memory_bytes=self._host.memory_bytes())
         while True:
             self._asked_ms = self._member.now_ms()
-            with suppress(MaxwellError):
-                info = await self._engine.request(messages.GetNode(), messages.NodeInfo)
-                node = info.node
-                if (node.cells, node.usable_gpus) != (
-                    reconciler.metrics.cells,
-                    reconciler.metrics.gpus,
-                ):
-                    reconciler.request_heartbeat()
-                reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
-                reconciler.metrics = self._with_metrics(reconciler.metrics, info)
+            await self.refresh()
             self._asked_ms = None
             await asyncio.sleep(METRICS_INTERVAL_S)
+
+    async def refresh(self) -> None:
+        """Reads the engine's status, and tells peers at once if the node's abilities changed."""
+        try:
+            info = await self._engine.request(messages.GetNode(), messages.NodeInfo)
+        except MaxwellError:
+            return
+        reconciler, node = self._member.reconciler, info.node
+        reconciler.health.on_report(node.problem, self._member.now_ms(), can_commit=info.can_commit)
+        reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
+        before, problem = reconciler.metrics, reconciler.health.problem
+        reconciler.metrics = replace(self._with_metrics(before, info), problem=problem)
+        if (node.cells, node.usable_gpus, problem) != (before.cells, before.gpus, before.problem):
+            reconciler.request_heartbeat()
+        if problem != before.problem:
+            log(f"taking no new jobs: {problem}" if problem else "taking jobs again")
+            self._member.wake()
 
     async def poll_processes(self) -> None:
         """Samples the local processes. One that sleeps in two successive samples is idle."""

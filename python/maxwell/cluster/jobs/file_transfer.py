@@ -61,6 +61,10 @@ class JobFiles:
         self.batch_templates: list[JobRow] = []
         """The templates of this node's batches, whose files queued jobs still need."""
 
+    def with_store(self, uploads: UploadStore) -> JobFiles:
+        """Returns an instance that downloads to another store."""
+        return JobFiles(self._member, uploads)
+
     def sources_of(self, row: JobRow) -> list[str]:
         """Returns the nodes that are likely to have a job's files, the likeliest first."""
         reconciler = self._member.reconciler

@@ -17,6 +17,7 @@ from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.engine_submission import UNWRITABLE, latest_pid, submit_attempt
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
+from maxwell.cluster.jobs.failed_starts import FailedStarts, may_be_node_error, may_be_node_failure
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
@@ -24,6 +25,7 @@ from maxwell.cluster.jobs.result_delivery import SavedResults
 from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint, store_first_checkpoint
 from maxwell.cluster.jobs.vms.local_vms import VmExit, resumed_config
+from maxwell.cluster.jobs.workdir_transfer import directory_name
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.records.attempts import FENCE_VARIABLE, is_retryable_failure
@@ -50,6 +52,8 @@ _TRANSIENT_ERRORS: Final = (_INSUFFICIENT_FUNDS, "MX2005", UNWRITABLE, "MX2030")
 """Transient errors that leave a job queued: no funds, name in use, a full disk, no NATS."""
 REFUSALS_MAX: Final = 8
 """A job fails once this many nodes could not prepare it."""
+FULL_DISKS_MAX: Final = 2
+"""How often a job that fails on a full disk counts as lost. It may fill each disk itself."""
 START_RETRY_S: Final = 600.0
 """A job that this node cannot prepare is retried for at most this long."""
 
@@ -88,6 +92,8 @@ class LocalJobs:
         self._removals: dict[str, asyncio.Task[None]] = {}
         self._failing_since_s: dict[str, float] = {}
         """When this node first failed to prepare each job, by job ID."""
+        self._failed_starts = FailedStarts(member)
+        self._evicted: set[tuple[str, int]] = set()
         self._attempts = AttemptJournal(journal_path)
         self.parsed: dict[str, messages.Submit] = {}
         """Parsed submissions in progress, cached by job ID."""
@@ -120,6 +126,15 @@ class LocalJobs:
     def stop(self, fence: int, kill: messages.Kill) -> None:
         """Stops a job's local process in the background."""
         self._spawn(self._kill(fence, kill))
+
+    async def evict(self, fence: int, kill: messages.Kill) -> None:
+        """Stops an attempt because the disk is full. Its restart policy applies."""
+        self._evicted.add((kill.name, fence))
+        await self._kill(fence, kill)
+        if not self._reconciler.health.can_commit:  # Recording the exit needs the space first.
+            with log_errors(f"cleaning up job {kill.name}"):
+                name = directory_name(kill.name, fence)
+                await asyncio.to_thread(self._member.directories.remove, name)
 
     def update_lease(self, lease: Lease) -> None:
         """Sends the lease deadline to the worker processes, which pause jobs at that deadline."""
@@ -201,7 +216,10 @@ class LocalJobs:
         except (MaxwellError, OSError) as cause:
             if not self._engine.ended.is_set():
                 error = as_job_error(cause)
+                await self._member.check_health()
                 is_final = not self._should_retry(row, error)
+                if not is_final and may_be_node_error(cause):
+                    self._spawn(self._failed_starts.follow(row, error.message))
                 if row.vm_checkpoint is not None:  # Another node may have a copy.
                     await self._member.vms.on_resume_failed(row, error, is_final=is_final)
                     is_final = False
@@ -220,7 +238,7 @@ class LocalJobs:
             is_first and error.code == _INSUFFICIENT_FUNDS
         ):
             return False
-        if error.code in _TRANSIENT_ERRORS:
+        if error.code in _TRANSIENT_ERRORS or self._reconciler.health.had_storage_problem:
             return True
         unstarted = {
             j.id for j in self._reconciler.unsettled.values() if j.state in ("waiting", "reserved")
@@ -250,7 +268,7 @@ class LocalJobs:
             await files.fetch([row.folder, *baseline], sources, verify=True)
             unpack = self._member.directories.unpack
             directory = await asyncio.to_thread(
-                unpack, row.folder, _directory_name(row.name, row.fence), row.sent
+                unpack, row.folder, directory_name(row.name, row.fence), row.sent
             )
             self._unpacked.add(row.name)
             settings["folder"] = str(directory)
@@ -353,12 +371,21 @@ class LocalJobs:
             if row.folder and row.state in ("reserved", "running"):
                 self._unpacked.add(name)
                 save = self._member.files.results.save
-                results = await save(row, _directory_name(name, fence), vm_exit.checkpoint)
+                results = await save(row, directory_name(name, fence), vm_exit.checkpoint)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
         node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
         is_lost = node_stopped or (process.outcome == "lost" and process.cause != "results_missing")
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
+        if row is not None and (has_failed or results.error) and await self._lacked_space(row):
+            has_failed, is_lost = not node_stopped, is_lost or row.failures < FULL_DISKS_MAX
+            will_restart = {"never": False, "on-failure": row.failures < row.retries}
+            if results.error and will_restart.get(row.restart, is_lost):
+                results = SavedResults(error=results.error)  # The next attempt replaces them.
+        elif row is not None and may_be_node_failure(process):
+            self._spawn(self._failed_starts.follow(row, process.reason or ""))
+        elif process.outcome == "finished":
+            self._reconciler.health.on_success()
         if row is not None and name in self._unpacked:
             self._unpacked.discard(name)
             self._removals[name] = asyncio.create_task(self._remove_once_accepted(row, fence))
@@ -379,6 +406,16 @@ class LocalJobs:
             results=results.record,
         )
 
+    async def _lacked_space(self, row: JobRow) -> bool:
+        """Returns whether a full disk may be why an attempt failed or left no results."""
+        stopping = self._stopping.get((row.name, row.fence))
+        if (row.name, row.fence) in self._evicted:
+            return True
+        if not row.folder or row.vm is not None or stopping is not None:
+            return False
+        await self._member.check_health()
+        return self._reconciler.health.had_storage_problem
+
     async def _remove_once_accepted(self, row: JobRow, fence: int) -> None:
         """Removes an attempt's directory once a crash can no longer make it necessary again."""
 
@@ -390,7 +427,7 @@ class LocalJobs:
         await self._member.wait_until(is_over, job=row.name)
         with log_errors(f"cleaning up job {row.name}"):
             await asyncio.to_thread(
-                self._member.directories.remove, _directory_name(row.name, fence)
+                self._member.directories.remove, directory_name(row.name, fence)
             )
         del self._removals[row.name]
 
@@ -400,12 +437,13 @@ class LocalJobs:
             if name in self._unpacked:
                 self._unpacked.discard(name)
                 await asyncio.to_thread(
-                    self._member.directories.remove, _directory_name(name, fence)
+                    self._member.directories.remove, directory_name(name, fence)
                 )
             self._member.vms.forget(name, fence)
             self._bids.pop(name, None)
             self._frozen.discard(name)
             self._stopping.pop((name, fence), None)
+            self._evicted.discard((name, fence))
             self._attempts.record_exit(name)
 
     async def _kill(self, fence: int, kill: messages.Kill) -> None:
@@ -422,11 +460,6 @@ class LocalJobs:
         bid_ppm = _PAUSE_BID_PPM if self.is_frozen(name) else self._bids.get(name)
         with suppress(MaxwellError):  # The process has exited.
             await self._engine.request(messages.Rebid(name, bid_ppm=bid_ppm), messages.ProcessList)
-
-
-def _directory_name(name: str, fence: int) -> str:
-    """Returns the working directory name for one run of a job."""
-    return f"{name}.{fence}"
 
 
 def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tempfile
 from collections import defaultdict
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
 from maxwell.cluster.jobs.workdir_transfer import RETAIN_DAYS, Delivery, undelivered_path
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import is_enabled
+from maxwell.daemon.storage.uploads import UPLOADS_DIR, InsufficientStorage, UploadStore
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -31,6 +33,8 @@ POLL_INTERVAL_S: Final = 0.5
 BUSY_POLL_INTERVAL_S: Final = 0.05
 """Used while a batch runs, because each job holds its slot until its results are delivered."""
 RETRY_MS: Final = 2_000
+SPACE_WAIT_MS: Final = 60_000
+"""Results wait for space until the disk has been full for this long. Then a peer keeps them."""
 
 
 class SavedResults(NamedTuple):
@@ -139,34 +143,52 @@ class ResultDelivery:
         return self._member.files.is_responsible(row)
 
     async def _write_back(self, row: JobRow) -> None:
-        member, delivery = self._member, Delivery([])
+        member = self._member
         try:
-            if row.folder != row.sent:
-                sources = member.files.sources_of(row)
-                await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)
-                with suppress(MaxwellError):  # `write_back` reports it and retains the results.
-                    await member.files.fetch([row.sent], sources, verify=True)
-                write, directory = member.directories.write_back, Path(row.folder_at)
-                delivery = await asyncio.to_thread(
-                    write,
-                    row.folder,
-                    row.sent,
-                    directory,
-                    row.name,
-                    row.vm,
-                    patterns=requested_patterns(_process(row)),
-                    is_confined=is_enabled(_process(row), "confine"),
-                )
+            delivery = Delivery([]) if row.folder == row.sent else await self._deliver(row)
         except Exception as cause:
             error = as_job_error(cause)
-            if error.code == UNREACHABLE and await self._may_arrive(row):
+            if self._awaits_space() or (error.code == UNREACHABLE and await self._may_arrive(row)):
                 self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
             else:
                 await self._abandon(row, error.message)
             return
+        if delivery.error and self._awaits_space():
+            self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
+            return
         if delivery.error and not delivery.is_kept:
             delivery.warnings.extend(await self._keep(row))
         self._finish(row, delivery)
+
+    async def _deliver(self, row: JobRow) -> Delivery:
+        member, sources = self._member, self._member.files.sources_of(row)
+        with suppress(MaxwellError):  # `write_back` reports it and retains the results.
+            await member.files.fetch([row.sent], sources, verify=True)
+        write = partial(
+            member.directories.write_back,
+            row.folder,
+            row.sent,
+            Path(row.folder_at),
+            row.name,
+            row.vm,
+            patterns=requested_patterns(_process(row)),
+            is_confined=is_enabled(_process(row), "confine"),
+        )
+        with suppress(InsufficientStorage):
+            await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)
+            return await asyncio.to_thread(write)
+        # The job's directory may be on another disk than the node's state.
+        await member.check_health()
+        with tempfile.TemporaryDirectory(prefix="maxwell-results-") as spare:
+            store = UploadStore(Path(spare, UPLOADS_DIR), member.clock)
+            await member.files.with_store(store).fetch([row.folder], sources, is_exhaustive=False)
+            return await asyncio.to_thread(write, store=store)
+
+    def _awaits_space(self) -> bool:
+        """Returns whether this node's disk is full, and may soon have room again."""
+        health = self._member.reconciler.health
+        is_recent = health.problem_ms(self._member.now_ms()) < SPACE_WAIT_MS
+        return health.has_storage_problem and is_recent
 
     async def _may_arrive(self, row: JobRow) -> bool:
         """Returns whether a peer has a job's results, or may have them when it returns."""

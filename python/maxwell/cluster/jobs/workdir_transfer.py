@@ -19,7 +19,7 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
 from maxwell.util.archive.changes import ChangeFilter, deleted_paths
 from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
-from maxwell.util.archive.directory_walk import remove_tree
+from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
 from maxwell.util.archive.ignore_rules import IgnoreRules
 from maxwell.util.archive.largest_entry import exclusion_hint
 from maxwell.util.archive.skipped_paths import SkippedPaths
@@ -34,7 +34,7 @@ from maxwell.util.write_back.policy import Policy
 from maxwell.util.write_back.report import EXCLUDED, NOT_COPIED, NOT_WRITTEN, PROTECTED, Report
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
@@ -71,6 +71,11 @@ class Delivery(NamedTuple):
 def undelivered_path(digest: str) -> Path:
     """Returns where a node keeps an undelivered archive, relative to its state directory."""
     return Path(JOBS_DIR, "undelivered", digest[:16], "results.tar")
+
+
+def directory_name(name: str, fence: int) -> str:
+    """Returns the working directory name for one run of a job."""
+    return f"{name}.{fence}"
 
 
 class JobDirectories:
@@ -185,6 +190,13 @@ class JobDirectories:
         warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
         return PackedDirectory(digest or baseline, report.take() + warnings, error)
 
+    def written_bytes(self, name: str, archives: Iterable[str]) -> int:
+        """Returns by how much a working directory exceeds its archives, or raises `OSError`."""
+        with open_directory(self._root / name) as fd:
+            files = (entry.status for entry in walk(fd, SkippedPaths().add))
+            used = sum(min(status.st_size, status.st_blocks * 512) for status in files)
+        return used - sum(self._uploads.find(digest) or 0 for digest in archives)
+
     def may_be_damaged(self, name: str) -> bool:
         """Returns whether the machine has gone down without flushing a working directory."""
         return damage_mark(self._root / name).exists()
@@ -212,6 +224,7 @@ class JobDirectories:
         *,
         patterns: tuple[str, ...] = (),
         is_confined: bool = False,
+        store: UploadStore | None = None,
     ) -> Delivery:
         """Writes a job's changes to the directory it was submitted from.
 
@@ -223,11 +236,12 @@ class JobDirectories:
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.
             is_confined: protects git's settings and ignore files, as for a VM.
+            store: has the archive of changes, if the node's own store had no room.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
         """
-        source = self._uploads.link_as(digest, "results.tar")
+        source = (store or self._uploads).link_as(digest, "results.tar")
         warnings, failed = list[str](), SkippedPaths()
         try:
             submitted = self._uploads.link_as(baseline, "submitted.tar")

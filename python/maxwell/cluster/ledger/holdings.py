@@ -111,6 +111,14 @@ class Holdings:
             raise
         log(f"returned the accounts of node {home}")
 
+    async def give_up_own(self) -> None:
+        """Lets a peer claim this node's ledger. The engine keeps it, limited to its shares."""
+        await self.flush()
+        head = self.heads.pop(OWN)
+        await self.request(rpc.ConfirmLedgers(list(self.heads), self.epoch))
+        await self.store.commit(self.key_of(OWN), head, replace(head, holder=""))
+        log("gave up its accounts until it has recovered")
+
     async def discard(self, home: str) -> None:
         """Removes an adopted ledger that is not current."""
         self.losses += 1

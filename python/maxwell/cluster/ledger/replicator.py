@@ -49,12 +49,16 @@ class LedgerReplicator:
         engine: EngineClient,
         now_ms: Callable[[], int],
         wake: Callable[[], None],
+        is_needed: Callable[[], bool],
     ) -> None:
         self._reconciler, self._engine, self._now_ms = reconciler, engine, now_ms
         self._clock = engine.clock
         self._wake_member = wake
         self._holdings = Holdings(reconciler.name, engine)
         self._takeover = Takeover(reconciler, self._holdings, self._clock)
+        self._takeover.is_needed = is_needed
+        self._is_away: bool | None = None
+        """Whether the engine was last told that a peer has this node's accounts."""
         self._wakeup = asyncio.Event()
         self._progress = asyncio.Event()
         self._requested = self._flushed = 0
@@ -136,7 +140,8 @@ class LedgerReplicator:
             self._advertise()
             self._notify()
             with suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S if self._holdings.heads else RETRY_S):
+                is_settled = self._holdings.heads or self._reconciler.metrics.problem
+                async with asyncio.timeout(INTERVAL_S if is_settled else RETRY_S):
                     await self._wakeup.wait()
         if self._final is not None:
             await self._holdings.finish(self._final)
@@ -145,6 +150,7 @@ class LedgerReplicator:
         holdings, reconciler = self._holdings, self._reconciler
         if not holdings.held:
             await holdings.request(ListHoldings())
+        await self._update_batches()
         if not (reconciler.has_lease(self._now_ms()) and self._is_enabled):
             return
         if holdings.epoch != reconciler.epoch:
@@ -159,6 +165,17 @@ class LedgerReplicator:
             self._rebalanced_s = self._clock.monotonic_s()
             await holdings.store.sweep(SWEEP_CHUNKS)
             await self._takeover.rebalance()
+
+    async def _update_batches(self) -> None:
+        """Hides the engine's outdated copies of batches while a problem keeps its accounts away."""
+        reconciler = self._reconciler
+        is_adopted = reconciler.holder_of(reconciler.name) != reconciler.name
+        is_away = bool(
+            reconciler.metrics.problem and (is_adopted or self._is_away) and not self._is_verified
+        )
+        if is_away != self._is_away:
+            await self._engine.request(messages.HideClusterBatches(is_away), messages.Done)
+            self._is_away = is_away
 
     def _advertise(self) -> None:
         reconciler, holdings = self._reconciler, self._holdings
@@ -179,6 +196,13 @@ class LedgerReplicator:
         """
         if not self._holdings.held:  # The new context drops the caller's grant.
             await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
+        if self._takeover.has_yielded:
+            raise NodeError(
+                f"node {self._reconciler.name} has handed over its accounts: "
+                f"{self._reconciler.metrics.problem or 'it is recovering'}",
+                code="MX2030",
+                hint="use the node that `maxwell node ls` shows under `accounts on`",
+            )
         if self._is_enabled and isinstance(operation, messages.Revoke | messages.LimitAccount):
             # These take effect here even without NATS, but wait for a ledger that is returning.
             with suppress(NodeError):

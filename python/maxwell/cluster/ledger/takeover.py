@@ -6,10 +6,13 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.cluster.core.health import HANDOVER_MS
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
 from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.ledger.holdings import Holdings
     from maxwell.cluster.ledger.store import Head
@@ -22,9 +25,18 @@ RECHECK_S: Final = 30.0
 
 
 class Takeover:
-    """Adopts the ledgers of the nodes that this node succeeds, and returns them."""
+    """Adopts the ledgers of the nodes that this node succeeds, and returns them.
+
+    A node with a lasting problem gives its ledgers up, and is then treated as if it were cut off.
+
+    Attributes:
+        has_yielded: whether this node leaves its own ledger to a peer because of a problem.
+        is_needed: returns whether a batch would stop if this node gave its own ledger up.
+    """
 
     def __init__(self, reconciler: Reconciler, holdings: Holdings, clock: Clock) -> None:
+        self.has_yielded = False
+        self.is_needed: Callable[[], bool] = lambda: False
         self._clock = clock
         self._reconciler = reconciler
         self._holdings = holdings
@@ -37,9 +49,14 @@ class Takeover:
         An older replica gets a new snapshot, and a newer one is imported into the database.
         """
         holdings, name = self._holdings, self._reconciler.name
+        self.has_yielded &= self._can_yield
         for home in sorted(holdings.held.keys() - holdings.heads.keys(), reverse=True):
+            if home == OWN and self.has_yielded:
+                continue
             head = await holdings.store.head(holdings.key_of(home))
-            if holdings.is_current(home, head):
+            if home == OWN and self._can_yield and head.revision and not head.is_home:
+                self.has_yielded = True
+            elif holdings.is_current(home, head):
                 # After a NATS rollback, the head may not show an adopter yet.
                 if home != OWN or self._reconciler.holder_of(name) == name:
                     await holdings.resume(home, head)
@@ -51,18 +68,23 @@ class Takeover:
     async def rebalance(self) -> None:
         """Returns the ledgers of nodes that are back, and adopts those without a holder."""
         holdings, reconciler = self._holdings, self._reconciler
-        nodes = reconciler.nodes
-        for home in holdings.heads.keys() - {OWN}:
+        nodes, now_ms = reconciler.nodes, self._clock.boot_ns() // 1_000_000
+        must_yield = self._can_yield and reconciler.health.problem_ms(now_ms) >= HANDOVER_MS
+        if must_yield and OWN in holdings.heads and not self.is_needed():
+            await holdings.give_up_own()
+            self.has_yielded = True
+        for home in sorted(holdings.heads.keys() - {OWN}):
             ours = holdings.held[home]
-            if self._is_back(home):
+            if must_yield or self.has_yielded or self._is_back(home):
                 await holdings.release(home)
             elif home in nodes and nodes[home].is_removed and not ours.is_removed:
                 await holdings.request(SetHolding(home, replace(ours, is_removed=True)))
-        down = {home for n in nodes.values() if not n.is_up for home in (n.name, *n.adopted)}
+        absent = (node for node in nodes.values() if node.problem or not node.is_up)
+        down = {home for node in absent for home in (node.name, *node.adopted)}
         for home in sorted(down - holdings.held.keys() - {reconciler.name}):
             if (
                 self._clock.monotonic_s() < self._next_check_s.get(home, 0)
-                or reconciler.successor_of(home) != reconciler.name
+                or self._adopter_of(home) != reconciler.name
                 or reconciler.holder_of(home) not in (home, reconciler.name)
                 or self._is_back(home)
             ):
@@ -75,12 +97,28 @@ class Takeover:
                     home, head, is_removed=home in nodes and nodes[home].is_removed
                 )
 
+    @property
+    def _can_yield(self) -> bool:
+        """Whether this node has a problem, and a peer would take its ledgers."""
+        reconciler = self._reconciler
+        return bool(reconciler.metrics.problem and self._healthy_adopter_of(reconciler.name))
+
+    def _healthy_adopter_of(self, home: str) -> str:
+        """Returns an empty string until every member knows that a node that is up can yield."""
+        if any(node.schema_max < PAYER_SCHEMA for node in self._reconciler.members.values()):
+            return ""
+        return self._reconciler.healthy_successor_of(home)
+
+    def _adopter_of(self, home: str) -> str:
+        return self._healthy_adopter_of(home) or self._reconciler.successor_of(home)
+
     def _is_back(self, home: str) -> bool:
-        """Returns whether a home's state directory is in the cluster, under any name."""
+        """Returns whether a home's state directory is in the cluster, under any name, and fit."""
         nodes = self._reconciler.nodes
         return home in nodes and any(
             node.is_up and node.id == nodes[home].id and node.schema_max >= QUEUE_SCHEMA
             for node in nodes.values()
+            if not (node.problem and self._healthy_adopter_of(node.name))
         )
 
     def _is_vacant(self, head: Head, *, grace_s: float) -> bool:

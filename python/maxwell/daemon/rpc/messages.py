@@ -318,6 +318,12 @@ class GetMetrics(msgspec.Struct, frozen=True, tag="measure"):
     """Gets a metrics snapshot."""
 
 
+class HideClusterBatches(msgspec.Struct, frozen=True, tag="hide_cluster_batches"):
+    """Hides or shows this node's copies of the batches that move with its accounts."""
+
+    on: bool
+
+
 class SetSampling(msgspec.Struct, frozen=True, tag="follow"):
     """Enables or disables the once-a-second status samples."""
 
@@ -362,6 +368,7 @@ Operation: TypeAlias = (
     | GetSupply
     | GetNode
     | GetMetrics
+    | HideClusterBatches
     | SetSampling
 )
 
@@ -489,6 +496,8 @@ class NodeInfo(msgspec.Struct, frozen=True, tag="node"):
     node: Node
     cpu_power_mw: int = 0
     """The node's power without GPUs, for thermal control."""
+    can_commit: bool = True
+    """False if even the disk's reserve does not let the engine record exits."""
 
 
 Result: TypeAlias = (

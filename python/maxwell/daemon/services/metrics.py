@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.errors import MaxwellError
     from maxwell.records.run_metrics import ProcessRecord
 
 PROCESSES_MAX: Final = 100
@@ -154,10 +153,10 @@ def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
     return energies[-1] - energies[0] if energies else 0, entry.energy_uj
 
 
-def status_line(engine: AuctionEngine, storage_error: MaxwellError | None = None) -> str:
-    """Returns a one-line status for systemd. `storage_error` is the error that blocks new work."""
-    if storage_error is not None:
-        return f"not accepting work: {storage_error.message}"
+def status_line(engine: AuctionEngine, problem: str = "") -> str:
+    """Returns a one-line status for systemd. `problem` is what blocks new work."""
+    if problem:
+        return f"not accepting work: {problem}"
     count = len(engine.processes.current)
     power = f"{format_power(engine.stats.power_mw)}"
     if engine.power_cap_mw is not None:

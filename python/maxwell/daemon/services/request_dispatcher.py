@@ -32,6 +32,7 @@ from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
 from maxwell.daemon.services.vm_suspension import VmSuspender
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
+from maxwell.daemon.storage.disk_reserve import DISK_FULL
 from maxwell.daemon.storage.exit_history import ExitHistory
 from maxwell.daemon.storage.process_status_views import (
     exited_process,
@@ -79,6 +80,7 @@ SAMPLED_PER_S_MAX: Final = 1_000
 HINT_NAMES_MAX: Final = 200
 """The number of active and of exited jobs, newest first, that a spelling suggestion considers."""
 BID_REASONS_MAX: Final = 10
+DISK_CHECK_INTERVAL_S: Final = 1.0
 
 
 _READ_ONLY_REQUESTS: Final = (
@@ -93,6 +95,7 @@ _READ_ONLY_REQUESTS: Final = (
     ),
     *(
         messages.SetSampling,
+        messages.HideClusterBatches,
         messages.ListGrants,
         messages.GetSupply,
         messages.GetUsage,
@@ -233,6 +236,9 @@ class RequestDispatcher:
         self._has_subscribers = False
         self._sampled_s = 0.0
         self._income_paid_ns = 0
+        self._disk_checked_s = 0.0
+        self._hidden: set[str] = set()
+        """The batches whose copies here are outdated, because a peer holds their accounts."""
         journal.set_process_table(engine.processes)
 
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
@@ -275,8 +281,22 @@ class RequestDispatcher:
             self.batches.forget_task_lists(ended)
         return {name.removeprefix(PREFIX) for name in ended}
 
+    @property
+    def problem(self) -> str:
+        """See `api.Node.problem`."""
+        if self._persistent.store.is_disk_full:
+            return DISK_FULL
+        return "" if self.storage_error is None else self.storage_error.message
+
+    def _check_disk(self) -> None:
+        self._disk_checked_s = self._clock.monotonic_s()
+        if (reserve := self._persistent.store.reserve) is not None:
+            reserve.check()
+
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
+        if self._clock.monotonic_s() - self._disk_checked_s >= DISK_CHECK_INTERVAL_S:
+            self._check_disk()
         self._handle(self._channel.take())
         self._grants.poll()
         self._submissions.poll()
@@ -289,7 +309,7 @@ class RequestDispatcher:
                 self._respond(number, messages.Done())
         self._publish_and_reap()
         is_moving = self.ledgers.is_moving(ledger_messages.OWN)
-        self.batches.poll(may_start=self.storage_error is None and not is_moving)
+        self.batches.poll(may_start=not (self.problem or is_moving))
         if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
             self._resources.remove_unused_models(self._submissions.is_active)
 
@@ -408,11 +428,23 @@ class RequestDispatcher:
                 refusal = self._shutdown_error
             if refusal is not None and not isinstance(request.operation, _READ_ONLY_REQUESTS):
                 raise refusal
+            if _is_new_work(request.operation):
+                self._require_space()
             if request.grant:
                 return self._grants.handle_holder_request(request, self._find, self._execute)
             return self._execute(request.number, request.operation)
         except MaxwellError as error:
             return messages.ErrorResult(error.code, error.message, error.hint)
+
+    def _require_space(self) -> None:
+        """Leaves the disk's reserve to the jobs that are already running."""
+        self._check_disk()
+        if self._persistent.store.is_disk_full:
+            raise NodeError(
+                f"the node is not accepting work: {DISK_FULL}",
+                code="MX2007",
+                hint=f"free some space for {self._state}; the node then resumes accepting work",
+            )
 
     def _execute(self, number: int, operation: messages.Operation) -> messages.Result | None:
         match operation:
@@ -439,6 +471,8 @@ class RequestDispatcher:
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
                 return messages.Text(self._explain(name, bill=bill))
+            case messages.Kill(name=name) if name in self._hidden:
+                raise _moved_error(name)
             case messages.Kill(name, reason, cause) if self.batches.is_active(name):
                 is_spread = any(
                     batch.cluster_job and batch.config.name == name
@@ -518,7 +552,12 @@ class RequestDispatcher:
                 used = final_usage(found.record) if found and found.process.name == name else Used()
                 return messages.UsageResult(used)
             case messages.GetNode():
-                return messages.NodeInfo(self._node(), self._engine.stats.cpu_power_mw)
+                self._check_disk()
+                power_mw = self._engine.stats.cpu_power_mw
+                return messages.NodeInfo(self._node(), power_mw, self.storage_error is None)
+            case messages.HideClusterBatches(on=on):
+                self._hide_cluster_batches(on=on)
+                return messages.Done()
             case messages.GetMetrics():
                 return self._metrics.snapshot(self._node())
             case messages.SetSampling(on=on):
@@ -530,6 +569,21 @@ class RequestDispatcher:
                 if isinstance(operation, ledger_messages.LedgerOperation):
                     return self.ledgers.handle(operation)
                 return self.rewards.handle(operation)
+
+    def _hide_cluster_batches(self, *, on: bool) -> None:
+        """Sends clients to the batches' new node. The copies stay, for the merge on return."""
+        movable = (t for t in self.batches.templates if t.cluster_job and not t.stays_home)
+        before, self._hidden = self._hidden, {t.config.name for t in movable if on}
+        for name in sorted(before ^ self._hidden):
+            if not self.batches.is_active(name) or (status := self.batches.find(name)) is None:
+                continue
+            if on:
+                reason = "another node has taken it over"
+                status = replace(
+                    status, state="dead", outcome="lost", cause="node_lost", reason=reason
+                )
+            change = api.Change(change="ended" if on else "submitted", process=status)
+            self._channel.put(messages.ProcessChanged(change), force=self.storage_error is not None)
 
     def _list(self, wanted: messages.ListProcesses) -> list[api.Process]:
         """Lists batches, exited jobs and active jobs, with less text each in a longer list."""
@@ -544,7 +598,8 @@ class RequestDispatcher:
             *exited,
             *(process_status(self._engine.refresh(entry), bytes_max) for entry in active),
         ]
-        return with_batch_totals([process.abridged(bytes_max) for process in listed])
+        shown = (process for process in listed if process.name not in self._hidden)
+        return with_batch_totals([process.abridged(bytes_max) for process in shown])
 
     def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
         # For its other reasons to stop an attempt, the cluster decides what follows.
@@ -596,6 +651,8 @@ class RequestDispatcher:
         return found
 
     def _find_batch(self, name: str) -> api.Process | None:
+        if name in self._hidden:
+            raise _moved_error(name)
         if (batch := self.batches.find(name)) is None:
             return None
         jobs = self._list(messages.ListProcesses(prefix=unqualified_name(name), batches=False))
@@ -790,6 +847,7 @@ class RequestDispatcher:
             processes=len(engine.processes.current),
             ended=self._exit_count,
             state=str(self._state),
+            problem=self.problem,
             vm_progress=self._journal.vm_progress,
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
             heat=None if engine.thermal is None else engine.thermal.view(),
@@ -803,6 +861,19 @@ class RequestDispatcher:
                 for card, state, reason in (() if engine.gpus is None else engine.gpus.states())
             ),
         )
+
+
+def _is_new_work(operation: messages.Operation) -> bool:
+    """Excludes the attempts of cluster jobs, which a node with a problem does not claim."""
+    if isinstance(operation, messages.Submit):
+        return not operation.epoch
+    return isinstance(operation, messages.OpenAccount | messages.MakeGrant)
+
+
+def _moved_error(name: str) -> NodeError:
+    return NodeError(
+        f"batch {name!r} is moving to another node", code="MX2002", hint="try again shortly"
+    )
 
 
 def _exec_socket(entry: ProcessEntry) -> messages.ExecSocket:

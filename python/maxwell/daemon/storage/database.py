@@ -3,9 +3,9 @@
 Callers stage changes in tables, and `commit` writes them in one durable transaction. The daemon
 commits before sending messages, so a crash never loses acknowledged credits.
 
-If the disk is full, nothing is written and the transaction is retried later (`MX2007`). Any other
-error leaves the disk's contents unknown, so the daemon must exit and recover on its next start
-(`MX2008`).
+If the disk is full, a commit uses the `DiskReserve`. If that fails too, nothing is written and the
+transaction is retried later (`MX2007`). Any other error leaves the disk's contents unknown, so the
+daemon must exit and recover on its next start (`MX2008`).
 
 A deleted row can survive in three places, which matters for tables with secrets: in freed space
 (see `secure_delete`), in a page that it has moved out of (see `Store.table`), and in the
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from maxwell.daemon.storage.disk_reserve import DiskReserve
     from maxwell.util.clock import Clock
 
 APPLICATION_ID: Final = 0x4D58574C
@@ -40,6 +41,8 @@ SCRUB_INTERVAL_S: Final = 2.0
 """Minimum interval between the checkpoints that remove deleted secrets from the files."""
 OPEN_BYTES_MIN: Final = 1 << 20
 """With less free space, a failure to open the database is attributed to a full disk."""
+PIECE_BYTES_MIN: Final = 4 << 10
+"""The first piece of the reserve that a commit takes. Each further one is twice as large."""
 _LOCKED_HINT: Final = "close the program that has locked the database, such as a sqlite3 shell"
 _RETRY_HINTS: Final = {
     sqlite3.SQLITE_FULL: "free some disk space",
@@ -220,6 +223,7 @@ class Store:
     Attributes:
         written_s: Unix time of the last write before the database was opened.
         is_binding: whether a staged change must be committed before messages are sent.
+        reserve: the space that commits may use once the disk is full.
 
     Raises:
         NodeError: MX2007 if the disk is full, MX2008 if the file is inaccessible or not a state
@@ -241,6 +245,7 @@ class Store:
         self.stats: Final = CommitStats()
         self._changed: dict[Table[Any, Any], None] = {}
         self.is_binding = False
+        self.reserve: DiskReserve | None = None
         self._commit_callbacks: list[Callable[[], None]] = []
         self._secret_tables: dict[str, Table[Any, Any]] = {}
         self._needs_scrub = False
@@ -402,15 +407,10 @@ class Store:
         if not (changed := self._changed):
             return
         start_ns = self.clock.monotonic_ns()
-        execute = self._connection.execute
         try:
-            execute("BEGIN IMMEDIATE")
-            rows = sum(table.write(self._connection) for table in changed)
-            execute("COMMIT")
+            rows = self._write_changes()
         except sqlite3.Error as error:
-            with suppress(sqlite3.Error):
-                execute("ROLLBACK")
-            if hint := _RETRY_HINTS.get(getattr(error, "sqlite_errorcode", 0) & _PRIMARY_CODE):
+            if hint := _RETRY_HINTS.get(_result_code(error)):
                 raise NodeError(
                     f"failed to write the state database {self.path}: {error}",
                     code="MX2007",
@@ -424,6 +424,32 @@ class Store:
         self._record_commit(self.clock.monotonic_ns() - start_ns, rows)
         for callback in self._commit_callbacks:
             callback()
+
+    def _write_changes(self) -> int:
+        """Runs the transaction, making room for it on a full disk. Returns the number of rows."""
+        execute, piece_bytes = self._connection.execute, 0
+        while True:
+            try:
+                execute("BEGIN IMMEDIATE")
+                rows = sum(table.write(self._connection) for table in self._changed)
+                execute("COMMIT")
+            except sqlite3.Error as error:
+                with suppress(sqlite3.Error):
+                    execute("ROLLBACK")
+                if _result_code(error) != sqlite3.SQLITE_FULL or self.reserve is None:
+                    raise
+                if piece_bytes and not self.reserve.release(piece_bytes):
+                    raise
+            else:
+                return rows
+            with suppress(sqlite3.Error):  # The log then starts again in the space that it has.
+                execute("PRAGMA wal_checkpoint(RESTART)")
+            piece_bytes = 2 * piece_bytes or PIECE_BYTES_MIN
+
+    @property
+    def is_disk_full(self) -> bool:
+        """Whether the node has no space other than its reserve."""
+        return self.reserve is not None and self.reserve.is_full
 
     def _record_commit(self, took_ns: int, rows: int) -> None:
         stats = self.stats
@@ -444,6 +470,8 @@ class Store:
         """
         if not self._needs_scrub or not (force or self.clock.monotonic_s() >= self._scrub_due_s):
             return
+        if self.is_disk_full and not force:
+            return  # The log might not get its space back.
         with suppress(sqlite3.Error):  # The log stays valid, and commits report a failing disk.
             is_blocked = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
             self._needs_scrub = bool(is_blocked)
@@ -481,6 +509,10 @@ class Store:
     def close(self) -> None:
         """Closes the database and discards uncommitted changes."""
         self._connection.close()
+
+
+def _result_code(error: sqlite3.Error) -> int:
+    return getattr(error, "sqlite_errorcode", 0) & _PRIMARY_CODE
 
 
 def _create_private(path: Path) -> None:
