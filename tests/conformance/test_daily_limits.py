@@ -191,23 +191,15 @@ def test_submitted_fleet_sets_the_limit(private_mode, tmp_path):
 
 @pytest.mark.slow
 @only("cluster")
-def test_commands_stay_on_the_home_node(private_mode):
+def test_limit_of_the_payer_stops_a_command_on_another_node(private_mode):
     mode = private_mode()
     open_team(mode)
-    carry = ("--account", "team", "--carry", "--name", "away", "--", "sleep", "600")
-    (empty := mode.root / "empty").mkdir()
-    output_of("submit", "--node", mode.home.state, *carry, cwd=empty)
-    limit = ("account", "limit", "team", "0.03USD/day")
-    assert "may run on another node" in cli(*limit, "--node", mode.home.state).err
-    mode.home.request("kill", "away")
-    cli("wait", "away", "--node", mode.home.state)
-    mode.worker.request(*limit)
-    result = NodeMode.run(mode, cents(5))
+    mode.worker.request("account", "limit", "team", "0.035USD/day")
+    mode.worker.request("account", "limit", "default", "0.001USD/day")
+    result = mode.run(cents(5))
     verify_refused(result)
-    assert "its commands run only on node home" in result.summary
-    assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd <= 30_000
-    refused = cli("submit", "--node", mode.worker.state, *carry, cwd=empty)
-    assert "submit the job on node home" in refused.err
+    assert 30_000 <= result.invoice.total_microusd <= 35_000
+    assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd
 
 
 @pytest.mark.slow

@@ -24,18 +24,30 @@ class Bounds(NamedTuple):
 
 def consumed(attempt):
     """Returns the credits that the executing node collects for CPU time, rent and model calls."""
+    calls = _calls(attempt)
+    if (
+        attempt.node is not attempt.job.home and attempt.job.kind == "carried"
+    ):  # Only what the job's own balance adds passes through this node.
+        calls = Bounds(0, min(calls.most, 0 if attempt.slot is None else attempt.slot.sent))
+    return _local(attempt) + calls
+
+
+def _local(attempt):
     node, slot = attempt.node, attempt.slot
     cpu = 0
     if slot is not None:
         cpu = slot.burned + (attempt.cpu_ns - slot.cpu_ns) * node.core_power_mw // 10**6
-    total = Bounds(0 if attempt.has_lost_meter else cpu, cpu) + rent(attempt) + premiums(attempt)
-    if attempt.job.grant is None and node.config.budget_uj is None:
+    return Bounds(0 if attempt.has_lost_meter else cpu, cpu) + rent(attempt) + premiums(attempt)
+
+
+def _calls(attempt):
+    if attempt.job.grant is None and attempt.job.home.config.budget_uj is None:
         # Under a power cap, calls are only counted, but a crash keeps what `energy_max` held back.
         is_held = attempt.has_crashed and attempt.job.energy_max_uj is not None
-        return total + Bounds(0, attempt.reserved.energy_uj * is_held)
+        return Bounds(0, attempt.reserved.energy_uj * is_held)
     price = sum(call.price.energy_uj for call in attempt.calls)
     is_settled = attempt.exit_code is not None and not attempt.has_crashed
-    return total + Bounds(price, price if is_settled else attempt.reserved.energy_uj)
+    return Bounds(price, price if is_settled else attempt.reserved.energy_uj)
 
 
 def premiums(attempt):
@@ -52,7 +64,7 @@ def rent(attempt):
 
 def cost(attempt):
     """Returns what the job's account pays for an attempt."""
-    total = consumed(attempt)
+    total = _local(attempt) + _calls(attempt)
     # `maxwell node rm` waives what a destroyed node had not reported.
     return Bounds(0, total.most) if attempt.node.is_destroyed else total
 

@@ -149,19 +149,16 @@ async def test_holder_of_a_grant_retries_its_own_batch(world):
 
 
 @simulated
-async def test_total_pins_a_carried_batch(world):
+async def test_total_limits_tasks_on_another_node_across_a_retry(world):
     a, b = await funded_cluster(world, "ab")
     await open_unaudited(a, "lab", "1 kJ")
     await drain(a)
     batch = define(world, a, Script((CALL,)), 20, account="lab", total_spend_max="0.1 USD")
-    with refused("MX1009", "--total-spend-max, so its commands run only on node a"):
-        await b.client.ask(requests.submit(batch.submission(world.root / "work")))
-    status = await world.wait(await world.send(batch), b)
-    assert status.cause == "spend_max"
-    assert any("only on node a, and nothing is carried" in text for text in status.warnings)
+    status = await world.wait(await world.send(batch, b), b)
+    assert (status.cause, status.warnings) == ("spend_max", ())
     assert 0 < sum(job.invoice_microusd for job in world.all_jobs()) <= 10 * CENT
     assert (await retry(batch, b, total_spend_max="1 USD")).batch.succeeded == 20
-    assert {one.node for job in world.all_jobs() for one in job.attempts} == {a}
+    assert {one.node for job in world.all_jobs() for one in job.attempts} == {b}
 
 
 @pytest.mark.parametrize("fault", ["restart", "crash", "pause"])

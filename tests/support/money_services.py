@@ -8,6 +8,7 @@ from maxwell.config import AccountConfig, FleetConfig, NodeConfig
 from maxwell.daemon.services.accounts import AccountManager
 from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.grants import GrantManager
+from maxwell.daemon.services.remote_calls import RemoteCallManager
 from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.state import PersistentState
@@ -50,7 +51,10 @@ class MoneyServices:
             kill=_ignore,
             usage=usage,
         )
-        self.reservations = ReservationManager(self.ledger, self.grants, self.accounts, usage)
+        calls = RemoteCallManager(self.ledger, None, persistent, usage, charges_energy=True)
+        self.reservations = ReservationManager(
+            self.ledger, self.grants, self.accounts, usage, calls
+        )
         sponsors = SimpleNamespace(release=_ignore)
         self.batches = BatchManager(
             engine, persistent, sponsors, publish=_ignore, publish_job=_ignore, kill=_ignore

@@ -42,10 +42,12 @@ class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
     model_cost_microusd: int = 0
     gpu_uj: int = 0
     """The portion of `energy_uj` that GPUs used."""
+    unconfirmed_microusd: int = 0
+    """The portion of `model_cost_microusd` that is assumed for calls with unknown usage."""
 
     def add(self, values: Iterable[int]) -> None:
-        """Adds one value to each counter, in field order."""
-        for name, value in zip(COUNTER_NAMES, values, strict=True):
+        """Adds one value to each counter, in field order. Earlier releases had fewer."""
+        for name, value in zip(COUNTER_NAMES, values, strict=False):
             setattr(self, name, getattr(self, name) + value)
 
     @property

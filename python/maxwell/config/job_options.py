@@ -403,7 +403,7 @@ JOB_OPTIONS: Final = (
     JobOption(
         "total_spend_max", schema=6, read=lambda table, key: table.cost_microusd(key),
         field="total_spend_max_microusd", workload="command", requires=("count", None),
-        is_grantable=True, pins="always",
+        is_grantable=True,
         flag=Flag("--total-spend-max", "COST", BATCHES, "submit retry",
             "Limit on the cost of all the batch's model calls, across restarts and retries."),
     ),

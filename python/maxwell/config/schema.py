@@ -393,6 +393,10 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster peer that is billed for this process; empty if a local account pays."""
     home_account: str = ""
     """The paying account on a cluster peer; empty if a local account pays."""
+    home_share: str = ""
+    """The share on `home_node` that pays for model calls; empty if that node is too old."""
+    has_home_limit: bool = False
+    """Whether `home_account` had a daily limit when the job was submitted."""
     reserved_uj: int | None = None
     """The credits that `home_account` has reserved for funds and top-ups; None if unlimited."""
     job_id: str = ""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from maxwell.gateway.concurrent_shares import COST, ENERGY, Concurrency, fits, scaled_down
 from maxwell.gateway.shared_limits import Ticket
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import Reserve
     from maxwell.gateway.budget import Balance, Purse, Reservation
     from maxwell.gateway.budget_hooks import PurseOwner
+    from maxwell.gateway.call_approvals import Approvals
     from maxwell.gateway.concurrent_shares import Funds
     from maxwell.gateway.rate_limit_ipc import Clearance
     from maxwell.gateway.scheduling.job_calls import JobCalls
@@ -59,6 +60,8 @@ class _Wait(NamedTuple):
     """The amount that the call needs of that limit."""
     shortage: Shortage | None = None
     """The rate limit for which it waits instead."""
+    is_remote: bool = False
+    """Whether it waits for the answer of a payer on another node."""
 
 
 class _BudgetCalls:
@@ -86,6 +89,7 @@ class CallAdmission:
         waiting: the requests that have no answer yet, oldest first.
         needs_retry: whether a call waits outside the queue of a shared limit.
         turns: the calls' places at rate limits, if the owner schedules them.
+        approvals: the requests to the job's payer, if that is on another node.
     """
 
     def __init__(self, purses: Mapping[int, Purse], owner: PurseOwner, clock: Clock) -> None:
@@ -97,6 +101,8 @@ class CallAdmission:
         self.waiting: Final[dict[int, Reserve]] = {}
         self.needs_retry = False
         self.turns: JobCalls | None = None
+        self.approvals: Approvals | None = None
+        self._external = NOTHING, 0
         self._since_ns: dict[int, int] = {}
         self._stalled: set[int] = set()
         """The budgets with a request that waits for funds or for the owner."""
@@ -146,6 +152,9 @@ class CallAdmission:
                     self._remove(request)
                     self.turns.hold(request, outcome.shortage, now_ns)
                     continue
+                if isinstance(outcome, _Wait) and outcome.is_remote:
+                    self._since_ns[request.id] = ticket.since_ns
+                    continue
                 if isinstance(outcome, _Wait) and may_wait:
                     blocked.add(request.purse)
                     self.needs_retry |= outcome.limit is None
@@ -154,26 +163,30 @@ class CallAdmission:
                 self._stalled.add(request.purse)
                 self._move(ticket, outcome)
                 continue
-            amount = clearance = None
+            amount, (clearance, excused_ns) = None, self._end_approval(request.id)
             if purse is not None and outcome is not None and not isinstance(outcome, _Wait):
                 amount = outcome.amount
                 self.in_flight[request.id] = InFlightCall(
                     request.purse, purse, outcome, request.call
                 )
                 self._count(request.purse, amount, 1)
-                if self.turns is not None:
+                if self.turns is not None and clearance is None:
                     clearance = self.turns.on_reserved(request, now_ns)
+            elif clearance is not None:
+                self._return_turn(request)
             elif self.turns is not None:
                 self.turns.on_denied(request, now_ns)
             self._remove(request)
             self._since_ns.pop(request.id, None)
-            yield Decision(request, amount, available(purse), now_ns - ticket.since_ns, clearance)
+            delay_ns = now_ns - ticket.since_ns - excused_ns
+            yield Decision(request, amount, available(purse), delay_ns, clearance)
 
     def take_overdue(self) -> Iterator[Decision]:
         """Denies the requests that may not wait for a rate limit any longer."""
         while self.turns is not None and self.turns.overdue:
             request, clearance = self.turns.overdue.pop(0)
             delay_ns = self._clock.monotonic_ns() - self._since_ns.pop(request.id)
+            self._end_approval(request.id)
             yield Decision(request, None, (None, None), delay_ns, clearance)
 
     def extend(self, number: int, most: Amount, least: Amount) -> Amount | None:
@@ -199,10 +212,25 @@ class CallAdmission:
         self._publish_totals()
         return overrun
 
+    def set_external(self, held: Amount, count: int) -> None:
+        """Replaces the totals of the job's calls that are in flight on another node."""
+        change, self._external = held - self._external[0], (held, count)
+        self._root_held = [a + b for a, b in zip(self._root_held, astuple(change), strict=True)]
+        self._publish_totals()
+
+    def cancel(self, request: Reserve) -> None:
+        """Forgets a request that is `waiting`."""
+        self._remove(request)
+        self._since_ns.pop(request.id, None)
+        if self._end_approval(request.id)[0] is not None:
+            self._return_turn(request)
+
     def drop_waiting(self) -> None:
         """Forgets the requests that have no answer."""
         for request in list(self.waiting.values()):
-            self._remove(request)
+            self.cancel(request)
+        for number in self._since_ns:
+            self._end_approval(number)
         if self.turns is not None:
             self.turns.drop_waiting()
         self._since_ns.clear()
@@ -214,6 +242,15 @@ class CallAdmission:
         budget = None if number in self._purses else self._budgets.get(number)
         if budget is not None and not (budget.in_flight or budget.waiting):
             del self._budgets[number]
+
+    def _end_approval(self, number: int) -> tuple[Clearance | None, int]:
+        return (None, 0) if self.approvals is None else self.approvals.forget(number)
+
+    def _return_turn(self, request: Reserve) -> None:
+        """Ends a call that has taken its turn at a rate limit, but is not sent."""
+        assert self.turns is not None
+        unsent = replace(request.call, failed=True, is_deferred=request.mode != "final")
+        self.turns.on_settled(request.id, unsent, None, self._clock.monotonic_ns())
 
     # Running totals.
 
@@ -246,7 +283,7 @@ class CallAdmission:
                 self._root_held[dimension] += units
 
     def _publish_totals(self) -> None:
-        in_flight = len(self.in_flight)
+        in_flight = len(self.in_flight) + self._external[1]
         calls = in_flight + len(self.waiting)
         for member in self._owner.shared_limits:
             member.update(self._root_held[member.limit.dimension], in_flight, calls)
@@ -276,7 +313,11 @@ class CallAdmission:
             amount = scaled_down(amount, request.enough, shares)
             if request.mode == "immediate" and not fits(amount, shares):
                 return None  # The call's next offer has a tighter bound.
-        if self.turns is not None and (shortage := self.turns.shortage(request, now_ns)):
+        if self.approvals is not None:
+            if not isinstance(approved := self._approved(request, amount, now_ns), Amount):
+                return approved
+            amount = approved
+        if shortage := self._shortage(request, now_ns):
             # If offers were denied after their turns, the limit would go to the order of arrival.
             is_futile = request.mode == "immediate" and not fits(request.least, available(purse))
             return None if is_futile else _Wait(shortage=shortage)
@@ -294,6 +335,42 @@ class CallAdmission:
                 units = astuple(funds.amount)[member.limit.dimension]
                 member.limit.on_reserved((self, request.id), ticket, units, room)
         return funds
+
+    def _shortage(self, request: Reserve, now_ns: int) -> Shortage | None:
+        if self.turns is None or (
+            self.approvals is not None and request.id in self.approvals.turns
+        ):
+            return None
+        return self.turns.shortage(request, now_ns)
+
+    def _approved(self, request: Reserve, amount: Amount, now_ns: int) -> Amount | _Wait | None:
+        """Returns the part of `amount` that the payer has approved, and asks it if necessary."""
+        approvals, purse = self.approvals, self._purses[request.purse]
+        assert approvals is not None
+        has_energy = not self._draws_on_root(purse, ENERGY)
+        if request.id in approvals.answers:
+            approved = approvals.take(request.id, now_ns)
+            return approved and (
+                replace(approved, energy_uj=amount.energy_uj) if has_energy else approved
+            )
+        if request.id in approvals.asked:
+            return _Wait(is_remote=True)
+        own = [
+            room if self._draws_on_root(purse, dimension) else available(purse)[dimension]
+            for dimension, room in enumerate(self._owner.own_room())
+        ]
+        if not fits(amount, own) and self.in_flight:
+            return _Wait()
+        if not fits(request.least, own) and request.mode != "final":
+            return None  # The final offer is sent, so that its refusal can name the payer's limits.
+        if self.turns is not None and request.id in approvals.vetted - approvals.turns.keys():
+            if shortage := self.turns.shortage(request, now_ns):
+                return _Wait(shortage=shortage)
+            approvals.turns[request.id] = self.turns.on_reserved(request, now_ns)
+        approvals.ask(
+            request, scaled_down(amount, request.least, own), now_ns, has_energy=has_energy
+        )
+        return _Wait(is_remote=True)
 
     def _wait(
         self,

@@ -194,6 +194,11 @@ class LimitMember:
         limit.jobs += 1
         limit.concurrency.expect(1)
 
+    @classmethod
+    def of_dollars(cls, limit: SharedLimit, remaining: Callable[[], int | None]) -> LimitMember:
+        """Returns a member that has no funds of its own to add."""
+        return cls(limit, lambda: None if (free := remaining()) is None else LimitRoom(free))
+
     @property
     def held_elsewhere(self) -> int:
         """The funds that other jobs' calls in flight hold."""

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.units import format_cost
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -27,6 +29,7 @@ class BatchTotals:
     def __init__(self) -> None:
         self._by_batch: dict[str, TotalSpend] = {}
         self._reserved: Counter[str] = Counter()
+        self._held_remotely: Counter[str] = Counter()
         self._changed: set[str] = set()
 
     def restore(self, rows: Mapping[str, TotalSpend]) -> None:
@@ -52,12 +55,27 @@ class BatchTotals:
     def remaining_microusd(self, batch: str) -> int | None:
         """Returns what calls may still reserve: None if unlimited, negative if exceeded."""
         row = self._by_batch.get(batch)
-        return None if row is None else row.limit_microusd - row.spent_microusd
+        return (
+            None
+            if row is None
+            else row.limit_microusd - row.spent_microusd - self._held_remotely[batch]
+        )
 
     def spent_microusd(self, batch: str) -> int:
         """Returns the cost of a batch's calls, without those in flight."""
         row = self._by_batch.get(batch)
         return 0 if row is None else row.spent_microusd - self._reserved[batch]
+
+    def describe(self, batch: str) -> str:
+        """Names a batch's total, and what it has spent."""
+        spent, limit = self.spent_microusd(batch), self._by_batch[batch].limit_microusd
+        return f"its batch has spent {format_cost(spent)} of --total-spend-max {format_cost(limit)}"
+
+    def hold_remotely(self, batch: str, microusd: int) -> None:
+        """Counts or frees what calls on other nodes hold. That is stored with their attempts."""
+        self._held_remotely[batch] += microusd
+        if not self._held_remotely[batch]:
+            del self._held_remotely[batch]
 
     def reserve(self, batch: str, microusd: int) -> None:
         """Counts a reservation, or frees one if it is negative. It must have been found to fit."""

@@ -43,6 +43,7 @@ class DailyLimits:
     Attributes:
         needs_commit: whether a limit has changed since the last `take_changes`.
         withheld_microusd: the part of an adopted account's limit that its home node may use.
+        held_remotely: the micro-dollars that each account's calls on other nodes hold.
     """
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
@@ -53,6 +54,7 @@ class DailyLimits:
         self._changed: set[str] = set()
         self.needs_commit = False
         self.withheld_microusd: dict[str, int] = {}
+        self.held_remotely: Final[Counter[str]] = Counter()
 
     def restore(self, rows: Mapping[str, DailySpend]) -> None:
         """Loads the state of a previous boot, whose open reservations count as spent."""
@@ -92,7 +94,7 @@ class DailyLimits:
 
     def close(self, account: str) -> None:
         """Forgets a closed account."""
-        del self._reserved[account]
+        del self._reserved[account], self.held_remotely[account]
         if self._by_account.pop(account, None) is not None:
             self._changed.add(account)
 
@@ -107,8 +109,9 @@ class DailyLimits:
 
     def remaining_microusd(self, account: str) -> int | None:
         """Returns what calls may still reserve today: None if unlimited, negative if exceeded."""
-        limit = self.limit_microusd(account)
-        left = None if limit is None else limit - self._current(account).spent_microusd
+        if (limit := self.limit_microusd(account)) is None:
+            return None
+        left = limit - self._current(account).spent_microusd - self.held_remotely[account]
         return without_withheld(left, self.withheld_microusd.get(account, 0))
 
     def resets_at(self, account: str) -> datetime:

@@ -61,6 +61,7 @@ class Ledger:
         daily_limits: the accounts' daily limits on the cost of model calls.
         batch_totals: the batches' limits on that cost.
         withheld: the credits of adopted accounts and grants that their home node may have spent.
+        held_remotely: the credits of each account that model calls on other nodes hold.
     """
 
     def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
@@ -68,6 +69,7 @@ class Ledger:
         self.daily_limits: Final = DailyLimits()
         self.batch_totals: Final = BatchTotals()
         self.withheld: Final[Counter[str]] = Counter()
+        self.held_remotely: Final[Counter[str]] = Counter()
         self.rent_paid_credits = 0
         """The rent that this object has posted. It is not stored."""
         self._book = BalanceBook(journal=journal)
@@ -116,6 +118,7 @@ class Ledger:
         """
         self._book.close(("account", name))
         self.daily_limits.close(name)
+        del self.held_remotely[name]
 
     def open_sponsor(self, name: str) -> None:
         """Creates an empty escrow for a sponsor: the balance from which it pays rewards.
@@ -267,8 +270,8 @@ class Ledger:
         """
         root = self.grants.root_account(name)
         held = self._book.balance(("account", root))
-        if root in self.withheld:
-            held = max(0, held - self.withheld[root])
+        if root in self.withheld or root in self.held_remotely:
+            held = max(0, held - self.withheld[root] - self.held_remotely[root])
         remaining = self.grants.remaining_uj(name)
         return held if remaining is None else min(held, remaining)
 

@@ -30,6 +30,7 @@ CSV_HEADER: Final = (
     "reserved_credits",
     "basic_income_credits",
     "gpu_joules",
+    "unconfirmed_microusd",
 )
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 """Leading characters that make a spreadsheet treat a cell as a formula."""
@@ -62,6 +63,7 @@ def csv_text(days: Sequence[AccountDay]) -> str:
                 day.reserved_credits,
                 day.basic_income_credits,
                 _decimal(day.gpu_uj, 6),
+                day.unconfirmed_microusd,
             )
         )
     written = text.getvalue()
@@ -118,4 +120,7 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
             Column(title="calls", cells=[f"{row.model_calls:,}" for row in rows], rank=6),
             Column(title="model cost", cells=cells, rank=1),
         ]
+    if any(row.unconfirmed_microusd for row in rows):
+        cells = [f"{row.unconfirmed_microusd / 1e6:,.4f} USD" for row in rows]
+        columns.append(Column(title="of it unconfirmed", cells=cells, rank=1))
     return plain_lines(columns, width)

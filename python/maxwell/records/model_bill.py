@@ -339,6 +339,11 @@ class Bill:
         return list(self._models.values())
 
 
+def unpaid_credits(models: Iterable[ModelBill], paid_credits: int) -> int:
+    """Returns the chargeable energy of some calls that `paid_credits` does not cover."""
+    return max(0, sum(model.energy_uj - model.overrun_uj for model in models) - paid_credits)
+
+
 def with_blocker(models: Iterable[ModelBill], blocker: str) -> tuple[ModelBill, ...]:
     """Sets a job's `Blocker` in each of its bills, so that their order does not matter."""
     return tuple(

@@ -18,15 +18,17 @@ T = TypeVar("T")
 class Coalescer(Generic[T]):
     """Calls `send` once at a time for each key, with all the items that arrived in the meantime."""
 
-    def __init__(self, send: Callable[[str, list[T]], Awaitable[None]]) -> None:
-        self._send = send
+    def __init__(
+        self, send: Callable[[str, list[T]], Awaitable[None]], items_max: int = ITEMS_MAX
+    ) -> None:
+        self._send, self._items_max = send, items_max
         self._unsent: dict[str, list[T]] = {}
         self._latest: dict[str, asyncio.Task[None]] = {}
 
     async def add(self, key: str, items: list[T]) -> None:
         """Returns once the items have been sent, or raises the error of their call."""
         group = self._unsent.get(key)
-        if group is None or len(group) >= ITEMS_MAX:
+        if group is None or len(group) >= self._items_max:
             group = self._unsent[key] = []
             call = self._call(key, group, self._latest.get(key))
             task = self._latest[key] = asyncio.create_task(call, context=Context())

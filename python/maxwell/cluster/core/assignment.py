@@ -88,14 +88,16 @@ class JobAssignment:
         return self._cache.write(replace(row, node=target))
 
     def _versioned(self, row: JobRow) -> JobRow:
-        return with_required_schema(row, QUEUE_SCHEMA if self._members.ring.is_upgraded else 1)
+        ring = self._members.ring
+        return with_required_schema(row, ring.schema if ring.is_upgraded else 1)
 
     def is_queued(self, row: JobRow) -> bool:
         """Returns whether a job waits for free cores. A single job does so only once."""
         if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
             return False
-        nodes, up = self._members.nodes, self._members.ring.up
-        if row.schema > QUEUE_SCHEMA and any(nodes[name].schema_max < row.schema for name in up):
+        nodes, ring = self._members.nodes, self._members.ring
+        is_newer = row.schema > max(QUEUE_SCHEMA, ring.schema)
+        if is_newer and any(nodes[name].schema_max < row.schema for name in ring.up):
             return False  # A node that cannot read the row would discard its message.
         return not row.gpus and (bool(row.batch) or not row.fence)
 

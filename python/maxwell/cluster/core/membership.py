@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -43,6 +43,7 @@ class Ring:
     Attributes:
         is_upgraded: whether every member supports `QUEUE_SCHEMA`. Until then, every node watches
             all nodes and all jobs.
+        schema: the newest schema version that every member supports.
         up: the nodes that are up, in name order.
         group: the next `GROUP_SIZE` of them after this node.
         watched: the peers whose heartbeats this node receives.
@@ -51,9 +52,9 @@ class Ring:
 
     def __init__(self, name: str, nodes: Mapping[str, NodeRow]) -> None:
         rows = [row for row in nodes.values() if row.is_up]
-        self.is_upgraded: Final = all(
-            row.is_removed or row.schema_max >= QUEUE_SCHEMA for row in nodes.values()
-        )
+        versions = (row.schema_max for row in nodes.values() if not row.is_removed)
+        self.schema: Final = min([SCHEMA_VERSION, *versions])
+        self.is_upgraded: Final = self.schema >= QUEUE_SCHEMA
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
         self._sick = frozenset(row.name for row in rows if row.problem)

@@ -126,6 +126,8 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The credits per microjoule that the executing node deducts from the bill."""
     used: tuple[int, ...] = ()
     """The `Used.counters` of a bill that could not be delivered. An older node may drop it."""
+    call_credits: int = 0
+    """The same for `Bill.call_credits`."""
 
 
 class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -297,6 +299,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
     awaits_home: bool = False
     """Whether only `home` can count the job for its batch, so that an adopter keeps the row."""
+    has_daily_limit: bool = False
+    """Whether its account had a daily limit when the row was created."""
     kill_reason: str | None = None
     """Set once a kill is stored, after which no further attempt starts."""
     losses: int = 0

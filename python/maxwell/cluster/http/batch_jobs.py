@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
     from maxwell.util.clock import Clock
 
-_BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max")
+_BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max", "total_spend_max")
 """Settings that apply to a whole batch instead of each job."""
 
 
@@ -108,6 +108,8 @@ class BatchJob:
         """Returns the job's first row, as a plain job that older nodes can run."""
         spec = msgspec.json.decode(template.work, type=api.Submission)
         process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
+        if total := (spec.process or {}).get("total_spend_max"):
+            process.setdefault("spend_max", total)
         env = cast("dict[str, object]", process.get("env", {}))
         process["env"] = env | {INDEX_VARIABLE: str(self.index)}
         return replace(
@@ -116,6 +118,7 @@ class BatchJob:
             id=self.id,
             batch=self.batch.state.name,
             grants=(share,),
+            has_daily_limit=self.batch.state.has_daily_limit,
             work=msgspec.json.encode(replace(spec, process=process)).decode(),
             made_at=clock.utc_text(),
         )

@@ -1,13 +1,14 @@
-"""Keeps the commands of an account that has a daily limit on the account's home node.
+"""Keeps the commands under a daily limit or a batch's total on their home node, in a mixed cluster.
 
-Only that node counts the account's model calls, and those of a batch with a total. Modules call no
-hosted models, so they may run anywhere.
+Nodes before `PAYER_SCHEMA` do not ask the home node before a model call. Modules call no hosted
+models, so they may run anywhere.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
@@ -18,11 +19,14 @@ BATCH_TOTAL: Final = "the batch has --total-spend-max"
 
 
 def portable_commands(member: Member, home: str) -> list[JobRow]:
-    """Returns the unfinished commands that `home` pays for and that another node may run."""
+    """Returns the unfinished commands that `home` pays for and whose calls it may not count."""
     return [
         row
         for row in member.reconciler.unsettled.values()
-        if row.home == home and row.state != "ended" and (row.folder or row.vm is not None)
+        if row.home == home
+        and row.state != "ended"
+        and (row.folder or row.vm is not None)
+        and row.schema < PAYER_SCHEMA
     ]
 
 
@@ -32,7 +36,7 @@ def check_can_limit(member: Member, home: str, account: str) -> None:
         if row.account == account:
             raise NodeError(
                 f"cannot set a daily limit on account {account!r}: job {row.name!r} may run on "
-                "another node, where the limit does not apply",
+                "another node without counting against it, since it predates the cluster's upgrade",
                 code="MX2005",
                 hint="wait for the job to exit, or stop it with `maxwell kill`",
             )
@@ -40,7 +44,7 @@ def check_can_limit(member: Member, home: str, account: str) -> None:
 
 def stays_home_text(limit: str, home: str) -> str:
     """Explains why a command is pinned. `limit` says who has which limit."""
-    return f"{limit}, so its commands run only on node {home}"
+    return f"{limit}, so its commands run only on node {home} until every node is upgraded"
 
 
 def forwarded_command_error(limit: str, home: str) -> ConfigError:

@@ -14,7 +14,6 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.http.account_home_lookup import home_down_error
-from maxwell.cluster.http.daily_limits import BATCH_TOTAL, forwarded_command_error
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_files
@@ -163,8 +162,6 @@ class HomeForwarder:
 
     async def _forward(self, submission: api.Submission, account: str, node: str) -> ASGIApp:
         member = self._member
-        if "total_spend_max" in (submission.process or {}):
-            raise forwarded_command_error(BATCH_TOTAL, node)
         if is_plain_vm(submission):
             config = (await to_submit_request(submission, self._uploads)).processes[0]
             submission = replace(submission, carry=not pin_reason(submission, config))

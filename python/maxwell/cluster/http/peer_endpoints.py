@@ -11,6 +11,7 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.bill_delivery import BILL_PATH, SETTLE_PATH
+from maxwell.cluster.jobs.call_reports import CALLS_PATH
 from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import FILES_PATH, IMAGES_PATH, ReplicationRequest
 from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
@@ -20,7 +21,7 @@ from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, 
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, Settle
+from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ReportCalls, Settle
 from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
@@ -59,6 +60,7 @@ class PeerHandlers:
             Route(BILL_PATH, self.pay, methods=["POST"]),
             Route(SETTLE_PATH, self.settle, methods=["POST"]),
             Route(EXTEND_PATH, self.extend_reservation, methods=["POST"]),
+            Route(CALLS_PATH, self.approve_calls, methods=["POST"]),
             Route(PAY_PATH, self.pay_results, methods=["POST"]),
             Route(VERIFY_PATH, self.verify_results, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}", self.job, methods=["GET"]),
@@ -92,6 +94,11 @@ class PeerHandlers:
         """Reserves top-ups for a job that was submitted to this node, and returns the total."""
         total = await self._member.billing.extend(await read_json_body(request, ExtendGrant))
         return Response(str(total))
+
+    async def approve_calls(self, request: Request) -> Response:
+        """Charges and approves the model calls of jobs that a peer runs for this node."""
+        reports = await read_json_body(request, ReportCalls)
+        return json_response(await self._member.billing.approve(reports))
 
     async def pay_results(self, request: Request) -> Response:
         """Pays the reward for results that a peer reports for a job submitted to this node."""

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
-from maxwell.cluster.core.state_schema import JobRow, VmJob
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
     BATCH_TOTAL,
@@ -193,7 +193,8 @@ class SubmissionRouter:
         process = submission.process or {}
         could_move = "command" in process and (submission.carry or is_plain_vm(submission))
         account = process.get("account", DEFAULT_ACCOUNT)
-        if not could_move or not isinstance(account, str):
+        is_upgraded = self._member.reconciler.membership.ring.schema >= PAYER_SCHEMA
+        if is_upgraded or not could_move or not isinstance(account, str):
             return ""
         if await self._member.billing.has_daily_limit(account):
             return f"account {account!r} has a daily limit"
@@ -254,7 +255,8 @@ class SubmissionRouter:
             return None
         config = parsed.processes[0]
         account, _, home = config.account.partition("@")  # This node may have taken it over.
-        awaits_home = bool(parsed.tasks or parsed.is_retry or config.failures_max)
+        has_total = config.total_spend_max_microusd is not None
+        awaits_home = bool(parsed.tasks or parsed.is_retry or config.failures_max or has_total)
         if home and awaits_home:  # The batch could not follow the account when the home returns.
             if submission.carry:
                 raise NodeError(
@@ -278,7 +280,9 @@ class SubmissionRouter:
         cards = [node.gpus for node in reconciler.nodes.values() if node.state != "left"]
         check_gpus(config, max([reconciler.metrics.gpus, *cards]), "the largest node")
         await self._member.billing.check_account(config.account)
-        providers, vm = await self._providers_of(config, directory), None
+        billing = self._member.billing
+        is_limited = bool(config.command) and await billing.has_daily_limit(config.account)
+        providers, vm = self._providers_of(config, directory, is_limited=is_limited), None
         if config.vm:
             self._check_vm_support()
             if directory is None:  # Otherwise, the peer has resolved the name.
@@ -310,7 +314,9 @@ class SubmissionRouter:
             if vm or "memory_max" in (spec.process or {})
             else 0,
             is_urgent=has_bid and not config.is_template,
-            is_paced=config.has_default_parallel and config.spend_max_microusd is not None,
+            is_paced=config.has_default_parallel
+            and (is_limited or config.spend_max_microusd is not None),
+            has_daily_limit=is_limited,
             awaits_home=awaits_home,
             providers=providers,
             restart=config.restart,
@@ -331,8 +337,8 @@ class SubmissionRouter:
             )
         return _PreparedJob(row, spec, parsed)
 
-    async def _providers_of(
-        self, config: ProcessConfig, directory: CarriedDirectory | None
+    def _providers_of(
+        self, config: ProcessConfig, directory: CarriedDirectory | None, *, is_limited: bool
     ) -> tuple[str, ...]:
         if not (config.command or config.vm):
             return ()
@@ -342,7 +348,7 @@ class SubmissionRouter:
             config,
             origin if origin and origin.providers else reconciler.metrics,
             reconciler.members.values(),
-            has_daily_limit=await self._member.billing.has_daily_limit(config.account),
+            has_daily_limit=is_limited,
         )
 
     async def _start(

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import Bill, Settle
 from maxwell.errors import MaxwellError, NodeError
@@ -30,6 +30,8 @@ SETTLE_PATH: Final = "/v1/cluster/settlements"
 BILL_PATH: Final = "/v1/cluster/bills"
 """Takes one bill for the receiver's own accounts. Nodes before `QUEUE_SCHEMA` know only this."""
 TIMEOUT_S: Final = 5.0
+_OLD_COUNTERS: Final = 9
+"""The number of usage counters that nodes before `PAYER_SCHEMA` accept."""
 
 
 class BillSender:
@@ -46,7 +48,9 @@ class BillSender:
             usage = await self._engine.request(
                 messages.GetUsage(pid, row.name), messages.UsageResult
             )
-            attempt = replace(attempt, used=usage.used.counters)
+            attempt = replace(attempt, used=usage.used.counters, call_credits=usage.call_credits)
+            if row.schema < PAYER_SCHEMA:  # This node has advanced the calls.
+                attempt = replace(attempt, used=attempt.used[:_OLD_COUNTERS], call_credits=0)
         try:
             await self._outbox.add(row.home, bills_of(row, attempt))
         except MaxwellError:
@@ -99,9 +103,9 @@ def bills_of(row: JobRow, attempt: RemoteAttempt) -> list[Bill]:
     used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
     left = used.paid_credits
     left -= discount_credits(used.energy_uj, left, attempt.discount_ppm)
-    # The first part includes automatic top-ups and model calls.
+    # The first part includes automatic top-ups.
     first = max(row.funds, left - sum(top_up.credits for top_up in attempt.gifts))
-    bills = [Bill(attempt.grant, min(left, first), used)]
+    bills = [Bill(attempt.grant, min(left, first), used, attempt.call_credits)]
     for top_up in attempt.gifts:
         left -= bills[-1].credits
         bills.append(Bill(top_up.grant, min(left, top_up.credits)))
@@ -122,7 +126,7 @@ def _with_usage(attempt: RemoteAttempt) -> Amendment:
 
     def change(row: JobRow) -> JobRow:
         lives = (
-            replace(one, used=attempt.used, gifts=attempt.gifts)
+            replace(one, used=attempt.used, call_credits=attempt.call_credits, gifts=attempt.gifts)
             if one.fence == attempt.fence and not one.used
             else one
             for one in row.lives

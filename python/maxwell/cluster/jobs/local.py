@@ -13,8 +13,9 @@ from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
 from maxwell.cluster.core.discounts import net_cost
 from maxwell.cluster.core.job_status import attempt_history, encode_error, with_missing_results
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
+from maxwell.cluster.jobs.call_reports import CallReporter
 from maxwell.cluster.jobs.engine_submission import UNWRITABLE, latest_pid, submit_attempt
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.failed_starts import FailedStarts, may_be_node_error, may_be_node_failure
@@ -98,6 +99,8 @@ class LocalJobs:
         self.parsed: dict[str, messages.Submit] = {}
         """Parsed submissions in progress, cached by job ID."""
         engine.on_checkpoint = lambda sent: self._spawn(store_checkpoint(member, engine, sent))
+        reporter = CallReporter(member, engine)
+        engine.on_calls = lambda sent: self._spawn(reporter.send(sent))
 
     def adopt(self) -> None:
         """Resumes monitoring the jobs that were started before the API process restarted."""
@@ -301,7 +304,9 @@ class LocalJobs:
             elif process.has_default_funds:  # It needs more only if its model calls wait.
                 process = replace(process, reserved_uj=process.funds_uj)
         if row.node != row.home:
-            process = replace(process, home_account=row.account)
+            process = replace(process, home_account=row.account, has_home_limit=row.has_daily_limit)
+            if row.schema >= PAYER_SCHEMA:
+                process = replace(process, home_share=row.lives[-1].grant, has_unpaid_calls=True)
         if row.batch:
             process = replace(process, cluster_batch=row.batch)
         if row.retry_delay_ns:

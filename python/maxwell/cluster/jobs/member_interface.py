@@ -26,6 +26,8 @@ class HeldLedgers(Protocol):
 
     def holds(self, home: str) -> bool: ...
 
+    async def flush(self) -> bool: ...
+
 
 class MemberContext(Protocol):
     """Gives access to cluster state and the other job services. Implemented by `Member`."""

@@ -2,7 +2,8 @@
 
 Credits represent one node's energy and never leave that node. The executing node funds a job like
 any local process. The node that holds the account reserves the same amount beforehand, and deducts
-the actual cost exactly once when the attempt ends.
+the actual cost exactly once when the attempt ends. Model calls use none of the executing node's
+energy, so the account pays for each of them directly; see `call_reports`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import ReservationClient
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import Shares
+from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
 from maxwell.errors import MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant
+    from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ReportCalls
     from maxwell.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 1.0
@@ -110,8 +111,8 @@ class RemoteBilling:
 
     async def expects_credits(self, account: str) -> bool:
         """Returns whether an account has income, or a home that may return with its share."""
-        if home := account.partition("@")[2]:
-            return home in self._member.reconciler.members
+        if account.partition("@")[2] in self._member.reconciler.members:
+            return True
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return any(item.name == account and item.share_ppm for item in listing.accounts)
 
@@ -145,10 +146,18 @@ class RemoteBilling:
         Raises:
             NodeError: MX2031 if this node does not hold those accounts.
         """
+        await self.shares.settle(self._require_held(home), list(bills))
+
+    async def approve(self, request: ReportCalls) -> CallAnswers:
+        """Answers a peer's reports on model calls. Raises the same error as `pay`."""
+        home = "" if self._require_held(request.home) == self._member.name else request.home
+        return await self._engine.request(replace(request, home=home), CallAnswers)
+
+    def _require_held(self, home: str) -> str:
         name = self._member.name
         if not self._member.ledger.holds(home := home or name):
             raise NodeError(f"node {name} does not hold the accounts of {home}", code="MX2031")
-        await self.shares.settle(home, list(bills))
+        return home
 
     # Attempts on this node.
 
@@ -288,7 +297,7 @@ class RemoteBilling:
             elif row.id not in self._starting:
                 await self._reserve_next(row)
         for attempt in row.lives:
-            # The cost of an attempt that a removed node never reported is unknown, and waived.
+            # The CPU time of an attempt that a removed node never billed is unknown, and waived.
             if attempt.used or self._is_removed(attempt.node):
                 with suppress(MaxwellError):
                     await self.pay(*bills_of(row, attempt), home=row.home)

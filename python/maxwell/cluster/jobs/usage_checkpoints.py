@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -25,7 +26,10 @@ async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
     """Writes a job's usage to the cluster store, then confirms the write to the engine."""
-    if await _store(member, checkpoint.name, checkpoint.version, checkpoint.usage):
+    writes = [_store(member, checkpoint.name, checkpoint.version, checkpoint.usage)]
+    if checkpoint.awaits_ledger:
+        writes.append(member.ledger.flush())
+    if all(await asyncio.gather(*writes)):
         with suppress(MaxwellError):  # the node is stopping
             await engine.request(
                 messages.Replicated(checkpoint.pid, checkpoint.version), messages.Done

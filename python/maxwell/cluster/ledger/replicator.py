@@ -81,6 +81,14 @@ class LedgerReplicator:
             return home == OWN and bool(holdings.held)
         return home in holdings.heads and holdings.epoch == self._reconciler.epoch
 
+    async def flush(self) -> bool:
+        """Waits until the engine's changes so far are replicated; returns False if they are not."""
+        with suppress(MaxwellError):
+            async with self._replicated(ListHoldings()):
+                pass
+            return True
+        return False
+
     @property
     def _is_enabled(self) -> bool:
         reconciler = self._reconciler

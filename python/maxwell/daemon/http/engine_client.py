@@ -14,6 +14,7 @@ from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.ledger_messages import LedgerChanged
 from maxwell.daemon.rpc.messages import (
     TOO_LARGE,
+    CallsChanged,
     Checkpoint,
     ErrorResult,
     GetProcess,
@@ -136,6 +137,7 @@ class EngineClient:
         ended: set when the engine disconnects.
         on_change: receives every process lifecycle event.
         on_checkpoint: receives the usage that the cluster must store.
+        on_calls: receives the reports on model calls that other nodes pay for.
         on_result_lines: receives the output that the cluster must verify.
         on_ledger_change: called when the cluster has changes to replicate.
         replication: surrounds each request whose effect the cluster must store.
@@ -144,6 +146,7 @@ class EngineClient:
     on_change: Callable[[Change], None] | None = None
     on_result_lines: Callable[[ResultLines], None] | None = None
     on_checkpoint: Callable[[Checkpoint], None] | None = None
+    on_calls: Callable[[CallsChanged], None] | None = None
     on_ledger_change: Callable[[LedgerChanged], None] | None = None
     replication: Callable[[Operation], AbstractAsyncContextManager[None]] | None = None
 
@@ -365,6 +368,9 @@ class EngineClient:
             case Checkpoint():
                 if self.on_checkpoint is not None:
                     self.on_checkpoint(message)
+            case CallsChanged():
+                if self.on_calls is not None:
+                    self.on_calls(message)
             case LedgerChanged():
                 if self.on_ledger_change is not None:
                     self.on_ledger_change(message)

@@ -24,9 +24,16 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.ledger_messages import Rows
     from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
     from maxwell.daemon.storage.database import Table
-    from maxwell.daemon.storage.state import AccountRow, GrantRow, PersistentState, ProcessRow
+    from maxwell.daemon.storage.state import (
+        AccountRow,
+        GrantRow,
+        PersistentState,
+        ProcessRow,
+        RemoteCallsRow,
+    )
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.market.batch_totals import TotalSpend
 
 _Row: TypeAlias = tuple[str, str, object] | None
 """The home, key and value of a replicated row; None for a row that is not replicated."""
@@ -60,6 +67,7 @@ class LedgerExporter:
             persistent.balances: self._balance,
             persistent.accounts: self._account,
             persistent.grants: self._grant,
+            persistent.remote_calls: self._calls,
             persistent.allowances: partial(self._named, "allowances"),
             persistent.revoked: partial(self._named, "revoked"),
             persistent.daily_spend: partial(self._named, "daily"),
@@ -67,6 +75,7 @@ class LedgerExporter:
             usage.billed: partial(self._used, "billed"),
             persistent.batches: self._template,
             persistent.batch_cursors: self._cursor,
+            persistent.batch_totals: self._total,
             persistent.batch_results: self._result,
             persistent.processes: self._pinned,
             persistent.adopted: _verbatim,
@@ -122,15 +131,20 @@ class LedgerExporter:
                 rows[row[0]][row[1]] = encode(row[2])
 
     def _leases(self) -> dict[tuple[str, str], bytes]:
-        drawn: Counter[str] = Counter()
+        drawn, calls, microusd = Counter[str](), Counter[str](), Counter[str]()
         for entry in self._engine.processes.current.values():
             if not entry.config.home_node and (lease := self._ledger.open_lease(entry.pid)):
-                drawn[reporting_account(lease.account)] += lease.leased - lease.given_back
+                account = reporting_account(lease.account)
+                drawn[account] += lease.leased - lease.given_back
+                if entry.calls is not None and (in_flight := entry.calls.gateway.calls.in_flight):
+                    calls[account] += len(in_flight)
+                    microusd[account] += entry.calls.reserved_microusd
+        day, active_credits = self._usage.day, self._usage.active_credits
+        rows = [("leased", a, (day, max(0, n - active_credits(a)))) for a, n in drawn.items()]
+        rows += [("in_flight", a, (day, n, microusd[a])) for a, n in calls.items()]
         return {
-            (self.home_of(account), f"leased/{replica_name(account)}"): encode(
-                (self._usage.day, max(0, credits - self._usage.active_credits(account)))
-            )
-            for account, credits in drawn.items()
+            (self.home_of(account), f"{field}/{replica_name(account)}"): encode(value)
+            for field, account, value in rows
         }
 
     def _named(self, field: str, account: str, value: object) -> _Row:
@@ -145,6 +159,15 @@ class LedgerExporter:
 
     def _grant(self, name: str, row: GrantRow) -> _Row:
         return self._named("grants", name, replace(row, payer=replica_name(row.payer)))
+
+    def _calls(self, share: str, row: RemoteCallsRow) -> _Row:
+        public = replace(row, payer=replica_name(row.payer))
+        return self.home_of(row.payer), f"calls/{share}", public
+
+    def _total(self, batch: str, total: TotalSpend) -> _Row:
+        key = f"batches/{batch}"
+        homes = (home for home, name in self._exported[self._batches].values() if name == key)
+        return next(((home, f"totals/{batch}", total) for home in homes), None)
 
     def _used(self, field: str, key: str, row: UsageRow) -> _Row:
         account = split_usage_key(key)[1]

@@ -1,7 +1,7 @@
 """Writes a home's `Replica` into this node's ledger, or removes it.
 
 Credits that arrive are minted as `adopted`, and credits that leave expire, so every node's supply
-balances by itself. Adopted accounts receive no share of this node's income.
+balances by itself.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import split_usage_key, usage_key
+from maxwell.daemon.replication.merge import merged_total
 from maxwell.daemon.replication.replica import Replica, local_name
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.batch_state import batch_status
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
@@ -50,7 +52,9 @@ class LedgerImporter:
         usage: UsageTracker,
         *,
         exited: ExitHistory,
+        remote_calls: RemoteCallManager,
     ) -> None:
+        self._remote_calls = remote_calls
         self._engine = engine
         self._accounts = accounts
         self._grants = grants
@@ -62,6 +66,8 @@ class LedgerImporter:
         """Replaces the accounts, grants and usage in `old` with those in `new`."""
         ledger, journal = self._engine.economy.ledger, self._engine.journal
         now_ns, minted = self._engine.clock.elapsed_ns, ledger.minted("adopted")
+        for share in old.calls:  # Their holds refer to the accounts.
+            self._remote_calls.put(share, None)
         balances = _changes(old.balances, new.balances)
         ledger.import_balances({local_name(name, home): credits or 0 for name, credits in balances})
         if credits := ledger.minted("adopted") - minted:
@@ -86,6 +92,11 @@ class LedgerImporter:
             self._usage.put(*_local_usage(key, used, home))
         for key, used in _changes(old.billed, new.billed):
             self._usage.put_billed(*_local_usage(key, used, home))
+
+    def apply_calls(self, home: str, merged: Replica) -> None:
+        """Restores the holds of remote calls, once their accounts and batches exist."""
+        for share, row in merged.calls.items():
+            self._remote_calls.put(share, replace(row, payer=local_name(row.payer, home)))
 
     def apply_batches(
         self, home: str, base: Replica, ours: Replica, theirs: Replica, *, source: str
@@ -114,7 +125,8 @@ class LedgerImporter:
         for name, template in theirs.batches.items():
             if template.cluster_job:
                 config = replace(template.config, account=local_name(template.config.account, home))
-                self._batches.adopt(replace(template, config=config), theirs.cursors[name])
+                total = merged_total(name, base, ours, theirs)
+                self._batches.adopt(replace(template, config=config), theirs.cursors[name], total)
 
     def _is_superseded(self, status: Process) -> bool:
         """Returns whether an active or later process on this node has the same name."""

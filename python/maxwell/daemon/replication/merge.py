@@ -1,20 +1,22 @@
 """Combines the changes that a home and its adopter made after their last common version.
 
-Spending adds up. Reservations and bills are acknowledged only once they are replicated, so those
-that the home alone has recorded are undone: their senders repeat them.
+Spending adds up. Reservations, bills and remote calls are acknowledged only once they are
+replicated, so those that the home alone has recorded are undone: their senders repeat them.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from datetime import date, timedelta
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import UsageRow, split_usage_key
+from maxwell.api.daily_usage import UsageRow, split_usage_key, usage_key
 from maxwell.daemon.replication.replica import Replica
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.reservations import HOLDER
+from maxwell.daemon.storage.state import RemoteCallsRow
 from maxwell.grants.token import PREFIX, grant_of
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
@@ -35,7 +37,9 @@ def merge(
     """
     if not base.balances:  # The ledgers are unrelated, so no bill was sent to both.
         ours = replace(ours, billed={})
-    merged = Replica(revoked=ours.revoked | theirs.revoked, billed=theirs.billed)
+    merged = Replica(
+        revoked=ours.revoked | theirs.revoked, billed=theirs.billed, calls=theirs.calls
+    )
     _merge_grants(merged, base, ours, theirs)
     needed = {*in_use, *(grant.payer for grant in merged.grants.values())}
     for name, row in (theirs.accounts | ours.accounts).items():
@@ -45,9 +49,30 @@ def merge(
     overdrawn = _merge_balances(merged, base, ours, theirs)
     for name in (ours.daily.keys() | theirs.daily.keys()) & merged.balances.keys():
         rows = (side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs))
-        merged.daily[name] = _merge_daily(*rows)
+        daily = merged.daily[name] = _merge_daily(*rows)
+        key = usage_key(str(date(1970, 1, 1) + timedelta(daily.day)), name)
+        if key in ours.billed:
+            replicated = base.billed.get(key, UsageRow()).model_cost_microusd
+            daily.spent_microusd -= ours.billed[key].model_cost_microusd - replicated
     _merge_usage(merged, base, ours, theirs)
     return merged, overdrawn
+
+
+def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> int:
+    """Returns the micro-dollars that count against the total of one of their batches."""
+    old, our, their = (
+        side.totals[batch].spent_microusd
+        if batch in side.totals
+        and side.batches[batch].submitted_s == theirs.batches[batch].submitted_s
+        else None
+        for side in (base, ours, theirs)
+    )
+    if old is None or our is None:
+        return max(their or 0, our or 0)
+    for share, row in ours.calls.items():
+        if row.batch == batch:
+            our -= row.charged_microusd - base.calls.get(share, RemoteCallsRow("")).charged_microusd
+    return our + (their or 0) - old
 
 
 def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:

@@ -118,7 +118,8 @@ class OfflineGuard:
             if account not in known:
                 return True
         root, payer = ledger.grants.root_account(account), ledger.grants.payer_of(account)
-        if root not in known or ledger.held(root) + unspent[root] < known[root].credits:
+        credits = ledger.held(root) - ledger.held_remotely[root] + unspent[root]
+        if root not in known or max(0, credits) < known[root].credits:
             return False
         for name in ledger.grants.ancestry(account):
             limits, floor = ledger.grants[name], known.get(name)

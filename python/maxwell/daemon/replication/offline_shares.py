@@ -19,7 +19,15 @@ PINNED_PERCENT: Final = 50
 """The home's share of an account or grant that pays for a pinned job."""
 IDLE_PERCENT: Final = 10
 """Its share of other accounts. It has none of other grants, which the adopter may revoke."""
-SHARE_FIELDS: Final = ("balances/", "grants/", "allowances/", "daily/", "pinned/", "batches/")
+SHARE_FIELDS: Final = (
+    "balances/",
+    "grants/",
+    "allowances/",
+    "daily/",
+    "calls/",
+    "pinned/",
+    "batches/",
+)
 """The prefixes of the rows that the shares depend on."""
 
 
@@ -75,4 +83,9 @@ def _remaining(replica: Replica, name: str) -> tuple[int, int, int]:
         microusd = (allowance.cost_microusd or 0) - allowance.spent_microusd
     elif daily := replica.daily.get(name):
         microusd = (daily.limit_microusd or 0) - daily.spent_microusd
-    return replica.balances.get(name, 0), max(0, uj), max(0, microusd)
+    credits = replica.balances.get(name, 0)
+    for row in () if allowance else replica.calls.values():
+        if row.payer == name:
+            credits -= row.held.energy_uj
+            microusd -= row.held.cost_microusd if row.lost_day is None else 0
+    return max(0, credits), max(0, uj), max(0, microusd)

@@ -10,8 +10,9 @@ from maxwell.api.daily_usage import UsageRow, usage_key
 from maxwell.api.models import Process
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.database import decode_path, encode_path
-from maxwell.daemon.storage.state import AccountRow, GrantRow
+from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.grants.token import PREFIX
+from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 
@@ -47,6 +48,10 @@ class Replica(msgspec.Struct):
     """The part of `usage` that came from other nodes' bills."""
     leased: dict[str, tuple[str, int]] = {}
     """Per account, the day and the credits that running jobs drew and `usage` does not count."""
+    in_flight: dict[str, tuple[str, int, int]] = {}
+    """Per account, the day, number and reserved micro-dollars of those jobs' model calls."""
+    calls: dict[str, RemoteCallsRow] = {}
+    totals: dict[str, TotalSpend] = {}
     batches: dict[str, BatchTemplate] = {}
     cursors: dict[str, BatchCursor] = {}
     results: dict[str, Process] = {}
@@ -58,13 +63,18 @@ class Replica(msgspec.Struct):
     """The amounts withheld for the home node; empty while that node holds the ledger."""
 
     def charge_leases(self) -> None:
-        """Counts the credits that the holder's running jobs had drawn as paid."""
+        """Counts the credits that the holder's running jobs had drawn as paid, with their calls."""
         for account, (day, credits) in self.leased.items():
             row = self.usage.setdefault(usage_key(day, account), UsageRow())
             row.paid_credits += credits
             if grant := self.grants.get(account):
                 row.holder, row.payer = grant.holder, grant.payer
-        self.leased = {}
+        for account, (day, calls, microusd) in self.in_flight.items():
+            row = self.usage.setdefault(usage_key(day, account), UsageRow())
+            row.model_calls += calls
+            row.model_cost_microusd += microusd
+            row.unconfirmed_microusd += microusd
+        self.leased, self.in_flight = {}, {}
 
 
 def decode_replica(rows: Rows) -> Replica:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.rpc.messages import Lease
     from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.services.submissions import Payers
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.state import PersistentState
@@ -50,6 +51,7 @@ class LedgerService:
         persistent: the persistent state.
         payers: the node's accounts and grants.
         batches: the node's batches.
+        remote_calls: the model calls that its accounts pay for on other nodes.
         usage: the daily usage.
         exited: the exited processes.
         processes: yields all batches and running, pending and compiling processes.
@@ -64,6 +66,7 @@ class LedgerService:
         payers: Payers,
         *,
         batches: BatchManager,
+        remote_calls: RemoteCallManager,
         usage: UsageTracker,
         exited: ExitHistory,
         processes: Callable[[], Iterable[ProcessConfig]],
@@ -76,7 +79,13 @@ class LedgerService:
         self._kill, self._publish = kill, publish
         self._exporter = LedgerExporter(engine, persistent, usage, self._on_change)
         self._importer = LedgerImporter(
-            engine, payers.accounts, payers.grants, batches, usage, exited=exited
+            engine,
+            payers.accounts,
+            payers.grants,
+            batches,
+            usage,
+            exited=exited,
+            remote_calls=remote_calls,
         )
         self._guard = OfflineGuard(engine, persistent, payers.accounts)
         self._holdings: dict[str, Holding] = {OWN: Holding()} | persistent.holdings.load()
@@ -216,6 +225,7 @@ class LedgerService:
         self._moving_until_s.pop(home, None)
         self._importer.apply(home, ours, merged)
         self._importer.apply_batches(home, base, ours, theirs, source=request.source)
+        self._importer.apply_calls(home, merged)
         extras = {f"issuers/{key}": encode(True) for key in ours.issuers | theirs.issuers}
         if home != OWN:
             shares = theirs.shares or offline_shares(theirs)

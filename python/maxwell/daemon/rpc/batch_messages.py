@@ -13,6 +13,7 @@ import msgspec
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Process
 from maxwell.config.tasks import TaskTemplate
+from maxwell.records.call_approvals import CallAnswer, CallReport
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
 
@@ -49,6 +50,21 @@ class Bill(msgspec.Struct, frozen=True):
     credits: int
     used: Used | None = None
     """The attempt's usage. Only the first part of a bill carries it."""
+    call_credits: int = 0
+    """The energy of all its model calls, without what `credits` pays for."""
+
+
+class ReportCalls(msgspec.Struct, frozen=True, tag="report_calls"):
+    """Has the model calls of remote attempts charged and approved. Peers also send this."""
+
+    reports: list[CallReport]
+    home: str = ""
+
+
+class CallAnswers(msgspec.Struct, frozen=True, tag="call_answers"):
+    """The response to `ReportCalls`, in the same order."""
+
+    answers: list[CallAnswer]
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
@@ -121,6 +137,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     cancellation: Cancellation | None
     tasks: TaskTemplate | None = None
     """Sent with `template`. `GetTasks` has each job's values."""
+    has_daily_limit: bool = False
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

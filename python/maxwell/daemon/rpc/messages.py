@@ -23,10 +23,12 @@ from maxwell.config.schema import (
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.rpc.batch_messages import (
     BatchRoom,
+    CallAnswers,
     ClusterBatches,
     GetBatchRoom,
     GetRetrySubmission,
     GetTasks,
+    ReportCalls,
     ReservationOperation,
     Shares,
     SyncBatches,
@@ -35,6 +37,7 @@ from maxwell.daemon.rpc.batch_messages import (
 from maxwell.daemon.rpc.ledger_messages import LedgerChanged, LedgerOperation, Ledgers
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.call_approvals import CallAnswer, CallReport
 from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.states import Role
@@ -298,6 +301,12 @@ class SetReserved(msgspec.Struct, frozen=True, tag="set_reserved"):
     credits: int
 
 
+class CallsAnswered(msgspec.Struct, frozen=True, tag="calls_answered"):
+    """Answers `CallsChanged` by process and report version; with None if the payer did not."""
+
+    answers: list[tuple[int, int, CallAnswer | None]]
+
+
 class GetUsage(msgspec.Struct, frozen=True, tag="get_usage"):
     """Gets the usage of an exited process, which is zero if the process is unknown."""
 
@@ -361,6 +370,8 @@ Operation: TypeAlias = (
     | ListGrants
     | Revoke
     | SetReserved
+    | ReportCalls
+    | CallsAnswered
     | ReservationOperation
     | GetUsage
     | RewardOperation
@@ -383,7 +394,7 @@ def must_replicate(operation: Operation) -> bool:
         case OpenAccount() | LimitAccount() | CloseAccount() | MakeGrant() | Revoke():
             return True
         case _:
-            return isinstance(operation, ReservationOperation | SyncBatches)
+            return isinstance(operation, ReservationOperation | ReportCalls | SyncBatches)
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
@@ -476,6 +487,8 @@ class UsageResult(msgspec.Struct, frozen=True, tag="usage"):
     """The response to `GetUsage`."""
 
     used: Used
+    call_credits: int = 0
+    """The energy of its model calls that this node has not charged."""
 
 
 class UsageBound(msgspec.Struct, frozen=True, tag="usage_bound"):
@@ -511,6 +524,7 @@ Result: TypeAlias = (
     | BatchRoom
     | TaskPage
     | Shares
+    | CallAnswers
     | Text
     | AccountList
     | GrantMade
@@ -559,6 +573,16 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint"):
     pid: int
     version: int
     usage: JobUsage
+    awaits_ledger: bool = False
+    """Whether the cluster must also store this node's ledger, which has a call's reservation."""
+
+
+class CallsChanged(msgspec.Struct, frozen=True, tag="calls_changed"):
+    """A report on a process's model calls, for the node that holds the accounts of `home`."""
+
+    home: str
+    pid: int
+    report: CallReport
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -572,6 +596,7 @@ EngineMessage: TypeAlias = (
     | Sampled
     | ResultLines
     | Checkpoint
+    | CallsChanged
     | LedgerChanged
     | Ready
 )

@@ -347,11 +347,14 @@ class BatchManager:
 
     # Takeover.
 
-    def adopt(self, template: BatchTemplate, cursor: BatchCursor) -> None:
+    def adopt(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int = 0) -> None:
         """Continues a cluster batch from another node's state, replacing the local copy."""
         name = template.config.name
         self.forget(name)
         batch = self._batches.get(name)
+        is_free = batch is None or batch.template.submitted_s == template.submitted_s
+        if is_free and (limit := template.config.total_spend_max_microusd) is not None:
+            self._totals.open(name, limit, spent_microusd)
         if batch is not None and batch.template.submitted_s == template.submitted_s:
             if (cursor.succeeded, cursor.failed) != (batch.cursor.succeeded, batch.cursor.failed):
                 self._persistent.tasks.forget(name)  # The results of some tasks are missing.
@@ -361,7 +364,7 @@ class BatchManager:
             # Another batch took the name while the home node was down.
             home = template.config.account.partition("@")[2] or "home"
             config = replace(template.config, name=f"{name}@{home}")
-            self.adopt(replace(template, config=config), cursor)
+            self.adopt(replace(template, config=config), cursor, spent_microusd)
         else:
             self._insert(_Batch(self._engine.processes.new_pid(), template, cursor))
 
@@ -457,6 +460,23 @@ class BatchManager:
                 starts[name] += 1
         return batch_messages.BatchRoom(starts)
 
+    def _total_has_room(self, batch: _Batch) -> bool:
+        spent = self._totals.spent_microusd(batch.config.name)
+        return total_has_room(batch.config, batch.cursor, spent)
+
+    def _check_total(self, batch: _Batch) -> bool:
+        """Returns whether the total covers another job. Cancels the rest if it never will."""
+        if self._total_has_room(batch):
+            if batch.credit_wait in {TOTAL_WAIT, COST_WAIT}:
+                batch.credit_wait = ""
+            return True
+        config, cursor = batch.config, batch.cursor
+        spent = self._totals.spent_microusd(config.name)
+        batch.credit_wait = total_wait(config, cursor, spent)
+        if not cursor.active:
+            self.cancel(config.name, total_exhausted(config, cursor, spent))
+        return False
+
     def _start(self, batch: _Batch) -> bool:
         """Starts a batch's next job, or returns False if it has to wait."""
         engine = self._engine
@@ -466,14 +486,8 @@ class BatchManager:
         if newest is not None and newest.awaits_resources:
             return False
         name, active = batch.config.name, len(batch.cursor.active)
-        spent = self._totals.spent_microusd(name)
-        if not total_has_room(batch.config, batch.cursor, spent):
-            batch.credit_wait = total_wait(batch.config, batch.cursor, spent)
-            if not active:
-                self.cancel(name, total_exhausted(batch.config, batch.cursor, spent))
+        if not self._check_total(batch):
             return False
-        if batch.credit_wait in {TOTAL_WAIT, COST_WAIT}:
-            batch.credit_wait = ""
         if self._is_paced(batch.config) and not self._has_room(name, active):
             batch.credit_wait = ""
             batch.hold(self._clock.monotonic_s())
@@ -562,8 +576,9 @@ class BatchManager:
                 batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
                 self._save(batch)
         for number, last_index in request.last_indexes.items():
-            batch = self._synced.get(number)
-            while batch and batch.cursor.last_index < last_index and self._is_due(batch):
+            if (batch := self._synced.get(number)) is not None:
+                self._unsynced[number] = batch  # Its total may have run out since the last report.
+            while batch and batch.cursor.last_index < last_index and self._may_take(batch):
                 self._take_index(batch)
         for number in self._underfunded | request.credit_waits.keys():
             if batch := self._synced.get(number):
@@ -575,9 +590,14 @@ class BatchManager:
             self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}
             for batch in self._unsynced.values():
                 batch.synced = None
+        for batch in list(self._unsynced.values()):
+            self._may_take(batch)
         changes = [state for b in list(self._unsynced.values()) if (state := self._report(b))]
         ended, self._ended = self._ended, set()
         return batch_messages.ClusterBatches(changes, ended)
+
+    def _may_take(self, batch: _Batch) -> bool:
+        return self._is_due(batch) and self._check_total(batch)
 
     def _report(self, batch: _Batch) -> batch_messages.ClusterBatch | None:
         """Returns a cluster batch's state, unless the previous report is still correct."""
@@ -590,7 +610,8 @@ class BatchManager:
             active=[],
             last_index=cursor.last_index,
             queued=cursor.unstarted(batch.config.count) if batch.has_queued else 0,
-            startable=self._is_due(batch),
+            startable=self._is_due(batch) and self._total_has_room(batch),
+            has_daily_limit=self._engine.economy.ledger.has_daily_limit(batch.config.account),
             cancellation=cursor.cancellation,
         )
         self._synced[batch.number] = batch

@@ -25,6 +25,7 @@ from maxwell.daemon.services.cluster_rewards import ClusterRewardService
 from maxwell.daemon.services.fleet_resources import FleetResources
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.job_limits import allow
+from maxwell.daemon.services.remote_calls import RemoteCallManager
 from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
@@ -56,6 +57,7 @@ from maxwell.grants.job_names import unqualified_name
 from maxwell.grants.token import PREFIX
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.gateway_load import GatewayLoad
+from maxwell.records.model_bill import unpaid_credits
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
 from maxwell.version import __version__
@@ -110,6 +112,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ResumeVm,
         messages.SetReserved,
         messages.Replicated,
+        messages.CallsAnswered,
         messages.BoundUsage,
         ledger_messages.ListHoldings,
         ledger_messages.ConfirmLedgers,
@@ -172,7 +175,9 @@ class RequestDispatcher:
         engine.start_gate.is_enabled = True
         engine.pauses.on_change = self._publish_event
         self._restarts = RestartTracker()
-        engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
+        engine.usage_store = self._checkpoints = Checkpoints(
+            engine, persistent, channel.put, metrics.usage
+        )
         self._exit_count = 0
         self._accounts = AccountManager(engine, persistent)
         self._resources = FleetResources(engine, persistent)
@@ -189,8 +194,17 @@ class RequestDispatcher:
             kill=self._kill_without_restart,
             usage=metrics.usage,
         )
+        ledger, calls = engine.economy.ledger, engine.model_calls
+        assert calls is not None, "BUG: a node without a gateway"
+        self._reports = calls.scheduler.reports
+        self._reports.send = lambda home, pid, report: channel.put(
+            messages.CallsChanged(home, pid, report)
+        )
+        self._remote_calls = RemoteCallManager(
+            ledger, calls.scheduler, persistent, metrics.usage, charges_energy=calls.has_budget
+        )
         self._reservations = ReservationManager(
-            engine.economy.ledger, self._grants, self._accounts, metrics.usage
+            ledger, self._grants, self._accounts, metrics.usage, self._remote_calls
         )
         self.batches: Final = BatchManager(
             engine,
@@ -221,6 +235,7 @@ class RequestDispatcher:
             persistent,
             Payers(self._accounts, self._sponsors, self._grants),
             batches=self.batches,
+            remote_calls=self._remote_calls,
             usage=metrics.usage,
             exited=self._exited,
             processes=lambda: self.processes,
@@ -299,6 +314,7 @@ class RequestDispatcher:
             self._check_disk()
         self._handle(self._channel.take())
         self._grants.poll()
+        self._remote_calls.poll()
         self._submissions.poll()
         lookups, self._awaiting_admission = self._awaiting_admission, []
         self._handle(lookups)
@@ -407,6 +423,7 @@ class RequestDispatcher:
 
     def on_api_restart(self) -> None:
         """Stops sampling after the API process has died and its subscribers are gone."""
+        self._reports.on_api_restart()
         self._has_subscribers = False
 
     def close(self) -> None:
@@ -509,7 +526,7 @@ class RequestDispatcher:
                 return self._rebid(operation)
             case messages.Lease(epoch=epoch, until_ms=until_ms):
                 self._engine.processes.lease(epoch, until_ms)
-                self.ledgers.lease = operation
+                self.ledgers.lease, self._checkpoints.is_member = operation, True
                 return messages.Done()
             case messages.Renew(name=name, epoch=epoch):
                 self._engine.processes.set_lease_epoch(self._require_active(name), epoch)
@@ -545,12 +562,21 @@ class RequestDispatcher:
                 | batch_messages.ListShares()
             ):
                 return self._reservations.handle(operation)
+            case batch_messages.ReportCalls():
+                return self._reservations.approve(operation)
+            case messages.CallsAnswered(answers):
+                self._reports.on_answers(answers, self._engine.clock.elapsed_ns)
+                return messages.Done()
             case messages.SetReserved(name=name, credits=credits):
                 return self._set_reserved(name, credits)
             case messages.GetUsage(pid=pid, name=name):
                 found = self._exited.get(pid)
-                used = final_usage(found.record) if found and found.process.name == name else Used()
-                return messages.UsageResult(used)
+                if found is None or found.process.name != name:
+                    return messages.UsageResult(Used())
+                record = found.record
+                return messages.UsageResult(
+                    final_usage(record), unpaid_credits(record.models, record.request_credits)
+                )
             case messages.GetNode():
                 self._check_disk()
                 power_mw = self._engine.stats.cpu_power_mw
@@ -718,7 +744,8 @@ class RequestDispatcher:
         if entry.config.reserved_uj is None:
             return messages.ProcessList([])
         entry.config = replace(entry.config, reserved_uj=max(entry.config.reserved_uj, credits))
-        return messages.ProcessList([process_status(entry)], entry.is_repaid_while_waiting)
+        status = replace(process_status(entry), paid_credits=entry.paid_credits)
+        return messages.ProcessList([status], entry.is_repaid_while_waiting)
 
     def _rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._require_active(operation.name)

@@ -14,18 +14,27 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
-from maxwell.daemon.rpc.batch_messages import ExtendGrant, ListShares, Reserve, Settle, Shares
+from maxwell.daemon.rpc.batch_messages import (
+    CallAnswers,
+    ExtendGrant,
+    ListShares,
+    Reserve,
+    Settle,
+    Shares,
+)
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.grants import GRANTS_MAX
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.errors import NodeError
 from maxwell.grants.token import PREFIX
 from maxwell.market.grant_limits import Allowance
+from maxwell.records.call_approvals import CallAnswer, CallUsage
 
 if TYPE_CHECKING:
-    from maxwell.daemon.rpc.batch_messages import Bill, ReservationOperation
+    from maxwell.daemon.rpc.batch_messages import Bill, ReportCalls, ReservationOperation
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.market.ledger import Ledger
 
@@ -41,8 +50,14 @@ class ReservationManager:
     """Opens, extends and settles the reservations of this node's own and adopted accounts."""
 
     def __init__(
-        self, ledger: Ledger, grants: GrantManager, accounts: AccountManager, usage: UsageTracker
+        self,
+        ledger: Ledger,
+        grants: GrantManager,
+        accounts: AccountManager,
+        usage: UsageTracker,
+        calls: RemoteCallManager,
     ) -> None:
+        self._calls = calls
         self._ledger = ledger
         self._grants = grants
         self._accounts = accounts
@@ -63,13 +78,28 @@ class ReservationManager:
             case ExtendGrant():
                 return Shares(self._extend(operation))
             case Settle(bills, home):
-                # Only the holder of the accounts knows that a missing share has been settled.
-                self._accounts.require(f"{DEFAULT_ACCOUNT}@{home}" if home else DEFAULT_ACCOUNT)
+                self._require_home(home)
                 for bill in bills:
                     self._settle(bill)
                 return Shares({})
             case ListShares(home):
                 return Shares(self._list(home))
+
+    def approve(self, request: ReportCalls) -> CallAnswers:
+        """Answers reports on model calls. An attempt whose share has been settled gets none."""
+        self._require_home(request.home)
+        return CallAnswers(
+            [
+                CallAnswer(dict.fromkeys(ask.id for ask in report.asks))
+                if (found := self._find(report.share)) is None
+                else self._calls.report(found[2].payer, report)
+                for report in request.reports
+            ]
+        )
+
+    def _require_home(self, home: str) -> None:
+        """Only the holder of the accounts knows that a missing share has been settled."""
+        self._accounts.require(f"{DEFAULT_ACCOUNT}@{home}" if home else DEFAULT_ACCOUNT)
 
     def _list(self, home: str) -> dict[str, int]:
         return {
@@ -119,7 +149,12 @@ class ReservationManager:
         if (found := self._find(bill.grant)) is None:
             return
         name, suffix, row = found
-        self._cover_gpus(bill.grant, row, (bill.used or Used()).gpu_uj)
+        used = bill.used or Used()
+        self._cover_gpus(bill.grant, row, used.gpu_uj)
+        calls = CallUsage(
+            used.model_calls, used.model_cost_microusd, used.unconfirmed_microusd, bill.call_credits
+        )
+        self._calls.finish(bill.grant, row.payer, calls if used.ended else None)
         del self._gpu_uj[bill.grant]
         shares = dict(row.shares)
         self._ledger.move(name, row.payer, min(shares.pop(suffix), self._ledger.balance(name)))
@@ -129,7 +164,8 @@ class ReservationManager:
             self._grants.close(name)
         charged = max(0, min(bill.credits, self._ledger.balance(row.payer)))
         self._ledger.expire(row.payer, charged)
-        self._usage.record_bill(row.payer, replace(bill.used or Used(), paid_credits=charged))
+        used = replace(used, model_calls=0, model_cost_microusd=0, unconfirmed_microusd=0)
+        self._usage.record_bill(row.payer, replace(used, paid_credits=charged))
 
     def _cover_gpus(self, share: str, row: GrantRow, total_uj: int, cards: int = 0) -> None:
         # The previous boot may have covered an unknown share's total already.

@@ -1,7 +1,8 @@
 """Write-ahead persistence of job usage, so that lifetime limits survive a crash.
 
 A model call is sent only after its reservation is in the node's database and, for a job that
-another node may restart, in the cluster store. After a crash, the job restarts from that usage.
+another node may restart, in the cluster store. After a crash, the job restarts from that usage. If
+this node has a cluster job's account, the call also waits until its ledger is replicated.
 
 The stored reservation covers the call's cost, so its settlement needs no commit of its own. It is
 part of the next one, at the latest when the epoch ends or a client is told anything.
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.job_usage import JobUsage
@@ -52,6 +54,10 @@ class Checkpoints(UsageStore):
         engine: the node's engine.
         persistent: the node's state database.
         send: passes a checkpoint to the API process, which writes it to the cluster store.
+        usage: the daily usage.
+
+    Attributes:
+        is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
     """
 
     def __init__(
@@ -59,7 +65,10 @@ class Checkpoints(UsageStore):
         engine: AuctionEngine,
         persistent: PersistentState,
         send: Callable[[Checkpoint], object],
+        usage: UsageTracker,
     ) -> None:
+        self.is_member = False
+        self._usage = usage
         self._engine = engine
         self._persistent = persistent
         self._send = send
@@ -74,10 +83,11 @@ class Checkpoints(UsageStore):
             self._persistent.save_process_later(entry, self._engine.clock)
         else:
             self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
-        if entry.replicates_usage:
-            replica = self._replicate(entry)
-            if is_reservation:
-                replica.required = replica.sent
+        if self.is_member and not is_reservation:
+            self._usage.count([entry])
+        if entry.replicates_usage or entry.epoch:
+            is_awaited = entry.replicates_usage or not entry.config.home_account
+            self._replicate(entry, is_required=is_reservation and is_awaited)
 
     def is_committed(self, entry: ProcessEntry) -> bool:
         """Returns whether the latest model call's reservation is stored or does not need storing.
@@ -108,7 +118,8 @@ class Checkpoints(UsageStore):
         """Resends unconfirmed checkpoints and sends new checkpoints for jobs with `energy_max`."""
         for number, replica in self._replicas.items():
             entry = self._engine.processes.by_number[number]
-            is_stale = replica.confirmed < replica.sent or entry.config.energy_max_uj is not None
+            is_metered = entry.replicates_usage and entry.config.energy_max_uj is not None
+            is_stale = replica.confirmed < replica.sent or is_metered
             if is_stale and self._engine.clock.elapsed_ns >= replica.due_ns:
                 self._replicate(entry)
 
@@ -116,13 +127,15 @@ class Checkpoints(UsageStore):
         """Drops the state of an exited process."""
         self._replicas.pop(entry.number, None)
 
-    def _replicate(self, entry: ProcessEntry) -> _Replica:
+    def _replicate(self, entry: ProcessEntry, *, is_required: bool = False) -> None:
         replica = self._replicas.setdefault(entry.number, _Replica())
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
         usage = entry.prior.plus(entry.local_uj + self._unreported_uj(entry), entry.worst_case)
-        self._send(Checkpoint(entry.name, entry.number, replica.sent, usage))
-        return replica
+        if is_required:
+            replica.required = replica.sent
+        awaits_ledger = replica.confirmed < replica.required and not entry.config.home_account
+        self._send(Checkpoint(entry.name, entry.number, replica.sent, usage, awaits_ledger))
 
     def _unreported_uj(self, entry: ProcessEntry) -> int:
         """Returns the most energy the process could pay for after its last checkpoint.
@@ -130,7 +143,7 @@ class Checkpoints(UsageStore):
         Returns 0 if the process has no `energy_max` limit.
         """
         config = entry.config
-        if config.energy_max_uj is None:
+        if config.energy_max_uj is None or not entry.replicates_usage:
             return 0
         price_ppm = max(PPM, 0 if entry.slot is None else entry.slot.price_ppm)
         max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
@@ -144,7 +157,8 @@ class Checkpoints(UsageStore):
         """Returns whether the process's model calls count against a limit, budget or grant."""
         config, ledger = entry.config, self._engine.economy.ledger
         is_paid = entry.calls is not None and entry.calls.energy.is_paid
-        return is_paid or config.has_lifetime_limit or ledger.has_daily_limit(config.account)
+        is_limited = config.has_lifetime_limit or ledger.has_daily_limit(config.account)
+        return is_paid or is_limited or bool(entry.epoch)
 
 
 def _affordable_uj(config: ProcessConfig, energy_uj: int, balance: int, usage: JobUsage) -> int:

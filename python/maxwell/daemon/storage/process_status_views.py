@@ -82,7 +82,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.exit_status is None else 0,
-        paid_credits=view.paid_credits,
+        paid_credits=view.paid_credits + entry.remote_call_credits,
         earned_credits=view.earned_credits,
         energy_uj=view.energy_uj,
         power_mw=view.power_mw,

@@ -282,7 +282,11 @@ def _charge_calls_in_flight(
     callers = {pid: rows[lease.number] for pid, lease in leases.items() if lease.number in rows}
     paying = [p for p, r in callers.items() if r.config.models or r.config.account in ledger.grants]
     # The others paid only if the node had a budget. If it had none, no credits are left for them.
-    others = [pid for pid, row in callers.items() if not row.config.has_unpaid_calls]
+    others = [
+        pid
+        for pid, row in callers.items()
+        if not (row.config.has_unpaid_calls or row.config.home_share)
+    ]
     bills = {pid: total(callers[pid].models) for pid in (*paying, *others)}
     # Unconfirmed calls come first. Otherwise, the unpaid remainder of a settled call would take
     # credits that another account had reserved.

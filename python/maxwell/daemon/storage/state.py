@@ -27,6 +27,8 @@ from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.call_approvals import CallUsage
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.ledger_types import Lease, LedgerCounters
@@ -137,6 +139,24 @@ class GrantRow(msgspec.Struct, frozen=True):
         return bool(self.shares)
 
 
+class RemoteCallsRow(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The model calls of an attempt on another node, keyed by the ID of its share."""
+
+    payer: str
+    batch: str = ""
+    version: int = 0
+    """The version of the report that last changed the row."""
+    used: CallUsage = CallUsage()
+    held: Amount = NOTHING
+    in_flight: int = 0
+    lost_day: int | None = None
+    """The day on which the calls in flight were charged as unconfirmed, if they were."""
+
+    @property
+    def charged_microusd(self) -> int:
+        return self.used.cost_microusd + (0 if self.lost_day is None else self.held.cost_microusd)
+
+
 class IdempotencyRecord(msgspec.Struct, frozen=True):
     """The stored result of a submission with an idempotency key."""
 
@@ -188,6 +208,7 @@ class PersistentState:
         self.leases: Final = store.table("leases", LeaseRow)
         self.accounts: Final = store.table("accounts", AccountRow, is_binding=True)
         self.grants: Final = store.table("grants", GrantRow, is_binding=True)
+        self.remote_calls: Final = store.table("remote_calls", RemoteCallsRow, is_binding=True)
         self.revoked: Final = store.table("revoked", int, is_binding=True)
         self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
         self.endowed: Final = store.table("endowed", int)

@@ -125,6 +125,10 @@ class UsageTracker:
         if now_ns - self._sampled_ns < SAMPLE_INTERVAL_NS and not force:
             return
         self._sampled_ns = now_ns
+        self.count(processes)
+
+    def count(self, processes: Iterable[ProcessEntry]) -> None:
+        """Counts what some active processes have used since they were last sampled."""
         self._roll_over_day()
         deltas: dict[str, Counters] = {}
         for entry in processes:
@@ -281,7 +285,7 @@ def final_usage(record: ProcessRecord) -> Used:
 def _current_counters(entry: ProcessEntry) -> Counters:
     """Returns an active process's cumulative usage."""
     slot = entry.slot
-    count, cost = _billed(entry.models)
+    count, cost, unconfirmed = _billed(entry.models)
     cpu_ns = 0 if slot is None else slot.cpu_ns
     return (
         entry.energy_uj,
@@ -293,11 +297,13 @@ def _current_counters(entry: ProcessEntry) -> Counters:
         count,
         cost,
         entry.gpu_uj,
+        unconfirmed,
     )
 
 
 def _final_counters(record: ProcessRecord) -> Counters:
     """Returns an exited process's final usage, counting one exit."""
+    count, cost, unconfirmed = _billed(record.models)
     return (
         record.energy_uj,
         record.paid_credits,
@@ -305,14 +311,17 @@ def _final_counters(record: ProcessRecord) -> Counters:
         record.results,
         1,
         record.cpu_ns,
-        *_billed(record.models),
+        count,
+        cost,
         record.gpu_uj,
+        unconfirmed,
     )
 
 
-def _billed(bills: Iterable[ModelBill]) -> tuple[int, int]:
-    count = cost = 0
+def _billed(bills: Iterable[ModelBill]) -> tuple[int, int, int]:
+    count = cost = unconfirmed = 0
     for bill in bills:
         count += bill.calls
         cost += bill.cost_microusd
-    return count, cost
+        unconfirmed += bill.unconfirmed_microusd
+    return count, cost, unconfirmed

@@ -12,6 +12,7 @@ from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory, is_retryable_failure
 from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.model_bill import unpaid_credits
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.states import Outcome, ProcessState, Role
 from maxwell.records.status_snapshot import ProcessView
@@ -433,6 +434,13 @@ class ProcessEntry:
             return admission + self._host_credits
         charged = slot.burned + slot.premium + slot.rent + slot.tax
         return charged + admission + self.request_credits + self._host_credits
+
+    @property
+    def remote_call_credits(self) -> int:
+        """What an account on another node pays for model calls, outside this node's ledger."""
+        if not self.config.home_share or self.config.has_unpaid_calls:
+            return 0
+        return unpaid_credits(self.models, self.request_credits)
 
     @property
     def model_uj(self) -> int:

@@ -14,7 +14,7 @@ from maxwell.engine.core.process_state import ExitStatus
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.config import NodeConfig
+    from maxwell.config import NodeConfig, ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
 
@@ -31,6 +31,16 @@ def shutdown_reserve(entry: ProcessEntry, total: int) -> int:
     return max(
         total // SHUTDOWN_DIVISOR, min(entry.shutdown_credits, total // COSTLY_SHUTDOWN_DIVISOR)
     )
+
+
+def without_reserve(credits: int, held: int) -> int:
+    """Returns what a job's calls may reserve of an account, beside the `held` that they have."""
+    return max(0, credits - (credits + held) // SHUTDOWN_DIVISOR)
+
+
+def has_daily_limit(ledger: Ledger, config: ProcessConfig) -> bool:
+    """Returns whether a job that starts now has a payer with a daily limit, on any node."""
+    return config.has_home_limit if config.home_account else ledger.has_daily_limit(config.account)
 
 
 def out_of_funds(reason: str) -> ExitStatus:

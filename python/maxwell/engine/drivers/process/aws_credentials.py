@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.spending_limits import has_daily_limit
 from maxwell.gateway.aws_settings import (
     ACCESS_KEY,
     PACKED_VARIABLE,
@@ -35,7 +36,7 @@ def unrouted_credentials(
     if (
         config.has_lifetime_limit
         or config.account in ledger.grants
-        or ledger.has_daily_limit(config.account)
+        or has_daily_limit(ledger, config)
         or PACKED_VARIABLE in environ
         or BEDROCK not in configured_providers(environ)
     ):

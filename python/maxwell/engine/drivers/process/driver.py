@@ -174,6 +174,7 @@ class ProcessDriver(CommandDriver):
 
     def start_warnings(self, spec: ProcessConfig) -> list[str]:
         is_limited = self._engine.economy.ledger.limits_dollars(spec.account)
+        is_limited = spec.has_home_limit if spec.home_account else is_limited
         return start_warnings(spec, self._environment(spec), is_payer_limited=is_limited)
 
     def start(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from maxwell.engine.core.process_state import ExitStatus
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, out_of_funds
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, has_daily_limit, out_of_funds
 from maxwell.engine.drivers.process.model_call_bids import CallBids
 from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
 from maxwell.engine.drivers.process.model_call_hold import CallHold
@@ -16,6 +16,7 @@ from maxwell.engine.drivers.process.model_call_monitor import CallMonitor, succe
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
 from maxwell.engine.drivers.process.model_call_retries import REFUSED_NS, FutileRetries
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
+from maxwell.engine.drivers.process.remote_payer import RemotePayer
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
@@ -23,6 +24,7 @@ from maxwell.gateway.concurrent_shares import fits
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.insufficient_funds_message import refusal_text
+from maxwell.market.payer_limits import LedgerLimits, RemoteLimits
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total, with_blocker
 from maxwell.records.overruns import overrun_text
@@ -119,7 +121,13 @@ class ModelCalls(PurseOwner):
             is_paid=self._is_granted or has_budget or runs_models,
             uses_account=context.mode != "command",
         )
-        self.dollars: Final = CallDollars(ledger, entry)
+        limits = (
+            RemoteLimits(is_limited=config.has_home_limit)
+            if config.home_account
+            else LedgerLimits(ledger, config.account, config.batch_name)
+        )
+        self.dollars: Final = CallDollars(ledger, entry, limits)
+        self._payer: RemotePayer | None = None
         self._requires_price = self.dollars.ceiling is not None
         """Whether the gateway refuses unpriced models, which is decided when the command starts."""
         self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
@@ -172,6 +180,13 @@ class ModelCalls(PurseOwner):
         self.shared_limits = self.energy.join_limits(scheduler) + self.dollars.join_limits(
             scheduler
         )
+        if self._entry.config.home_share and isinstance(
+            limits := self.dollars.limits, RemoteLimits
+        ):
+            funds = self.energy, limits
+            self._payer = RemotePayer(
+                scheduler.reports, self._entry, self.gateway, funds, self._warn
+            )
 
     def prepare(self, now_ns: int) -> None:
         """Starts the gateway's process early for a command that is expected to make calls."""
@@ -223,8 +238,8 @@ class ModelCalls(PurseOwner):
         overrun, config = self._purse.overrun, self._entry.config
         if not (reason := overrun_text(overrun)):
             return None
-        is_daily = self._context.ledger.has_daily_limit(config.account)
-        if overrun.cost_microusd and (config.spend_max_microusd is not None or is_daily):
+        is_limited = config.spend_max_microusd is not None or self.dollars.has_daily_limit
+        if overrun.cost_microusd and is_limited:
             return ExitStatus("bankrupt", "spend_max", reason)
         if overrun.energy_uj and config.energy_max_uj is not None:
             return ExitStatus("bankrupt", "energy_max", reason)
@@ -301,6 +316,8 @@ class ModelCalls(PurseOwner):
             member.close()
             self._context.scheduler.forget_if_unused(member.limit)
         self.shared_limits = ()
+        if self._payer is not None:
+            self._payer.close()
         entry = self._entry
         if entry.requests:  # A settlement must not wait until the process has exited.
             self._context.usage_store.save(entry, is_reservation=False)
@@ -313,6 +330,8 @@ class ModelCalls(PurseOwner):
         entry = self._entry
         self._context.wake(entry)
         is_refund = False
+        if self._payer is not None and step.step != "refused" and step.number in self._in_flight:
+            self._payer.on_change()  # The payer knows only the amount that it approved.
         if step.step == "reserved":
             self._in_flight[step.number] = step
             self._retries.reset()
@@ -353,16 +372,15 @@ class ModelCalls(PurseOwner):
 
     def _check_limits(self, call: CallRecord) -> None:
         config = self._entry.config
-        if not self._requires_price and self._context.ledger.has_daily_limit(config.account):
+        if not self._requires_price and self.dollars.has_daily_limit:
             self._monitor.check_priced(call)
         if OLD_PRICES_LABEL in call.cost_source and self.dollars.ceiling is not None:
             self._monitor.check_price_age(call)
         self._monitor.check_spending(self.dollars.grant_ceiling)
         self.hold.update()
         self._monitor.set_pause(self.hold.notice)
-        if warning := self.dollars.take_daily_warning():
-            self._entry.warnings.append(warning)
-            self._publish_warning(warning)
+        if warning := self.dollars.limits.take_warning():
+            self._warn(warning)
         is_only_payer = self._context.mode == "command" and self.energy.is_paid
         self._monitor.check_energy(config.funds_uj if is_only_payer else None)
 
@@ -370,12 +388,16 @@ class ModelCalls(PurseOwner):
         self._context.wake(self._entry)
         self._monitor.set_pause(self.hold.notice)
 
+    def _warn(self, text: str) -> None:
+        self._entry.warnings.append(text)
+        self._publish_warning(text)
+
     def _publish_warning(self, text: str) -> None:
         self._context.journal.warn_about(self._context.now_ns, self._entry.name, text)
 
     def _record_refusal(self, step: CallStep) -> None:
         rooms = self.energy.rooms(), self.dollars.rooms()
-        daily = self.dollars.shared_shortfall(step.amount.cost_microusd)
+        daily = self.dollars.limits.describe(self.dollars.blocker(step.amount.cost_microusd))
         self.refusal = refused_call(self._entry, step, *rooms, self._context.mode, daily)
         if self._monitor.loop is not None and not daily:
             self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")
@@ -472,7 +494,7 @@ def open_calls(
         entry.warnings.append(f"its model calls are not counted: {error.message}")
         # A grant or daily limit must not allow uncounted calls, nor a sandbox see real keys.
         is_restricted = config.confine or config.account in context.ledger.grants
-        is_restricted |= context.ledger.has_daily_limit(config.account)
+        is_restricted |= has_daily_limit(context.ledger, config)
         return without_keys(environ) if is_restricted else dict(environ)
     entry.warnings += [text for text in calls.gateway.warnings if text not in entry.warnings]
     entry.calls = calls

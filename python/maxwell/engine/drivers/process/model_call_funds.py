@@ -6,27 +6,26 @@ Both classes implement `maxwell.gateway.budget.Funds`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from functools import partial
-from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, Self
+from functools import partial, reduce
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self
+
+from msgspec.structs import replace
 
 from maxwell.engine.core.spending_limits import (
-    SHUTDOWN_DIVISOR,
     headroom,
     received_credits,
     shutdown_reserve,
+    without_reserve,
 )
 from maxwell.gateway.concurrent_shares import COST, ENERGY
 from maxwell.gateway.shared_limits import LimitMember, LimitRoom
 from maxwell.records.model_bill import total
-from maxwell.units import format_cost
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
-    from maxwell.records.model_bill import Blocker
+    from maxwell.market.payer_limits import PayerLimits
 
 
 class PurseAccess(Protocol):
@@ -114,57 +113,38 @@ class _CallFunds(ABC):
 
 
 class CallDollars(_CallFunds):
-    """Tracks the dollar cost of model calls against the job's, grant's and account's limits."""
+    """Tracks the dollar cost of model calls against the job's own limit and its payer's."""
 
-    def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
+    def __init__(self, ledger: Ledger, entry: ProcessEntry, limits: PayerLimits) -> None:
         super().__init__(ledger, entry)
         self._prior_microusd = total(entry.prior.models).cost_microusd
-        self._daily = ledger.daily_limits
-        self._totals, self._batch = ledger.batch_totals, entry.config.batch
-        self._payer = ledger.grants.payer_of(self._account)
+        self.limits: Final = limits
         self._grants: list[LimitMember] = []
 
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
         limit = self._entry.config.spend_max_microusd  # The operator can raise it.
         own = None if limit is None else limit - self._prior_microusd - self.reserved - self.spent
-        grant = self._ledger.grants.remaining_microusd(self._account)
-        daily, total = self._daily.remaining_microusd(self._payer), self._remaining_total()
-        return Room(own, _smaller(grant, _smaller(daily, total)))
+        return Room(own, reduce(_smaller, self.limits.remaining_microusd().values(), None))
 
-    def _remaining_total(self) -> int | None:
-        return self._totals.remaining_microusd(self._batch)
+    @property
+    def has_daily_limit(self) -> bool:
+        return self.limits.remaining_microusd().get("daily") is not None
 
-    def blocker(self, needed: int) -> Blocker | Literal[""]:
+    def blocker(self, needed: int) -> str:
         """Returns the limit that other jobs share and that cannot cover `needed` micro-dollars."""
-        rooms: dict[Blocker, int | None] = {
-            "total": self._remaining_total(),
-            "daily": self._daily.remaining_microusd(self._payer),
-            "grant": self._ledger.grants.remaining_microusd(self._account),
-        }
-        for kind, room in rooms.items():
+        for kind, room in self.limits.remaining_microusd().items():
             if room is not None and needed > max(0, room):
                 return kind
         return ""
 
     def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
         """Joins each grant above the job, its batch's total, and the daily limit, even if unset."""
-        grants = self._ledger.grants
-
-        def member(name: str, remaining: Callable[[], int | None]) -> LimitMember:
-            return LimitMember(
-                scheduler.limit(name, COST),
-                lambda: None if (free := remaining()) is None else LimitRoom(free),
-            )
-
-        self._grants = [
-            member(name, partial(grants.own_remaining_microusd, name))
-            for name in grants.ancestry(self._account)
+        members = [
+            LimitMember.of_dollars(scheduler.limit(name, COST), remaining)
+            for name, remaining in self.limits.queues().items()
         ]
-        daily = partial(self._daily.remaining_microusd, self._payer)
-        members = [*self._grants, member(f"{self._payer}/day", daily)]
-        if self._remaining_total() is not None:
-            members.append(member(f"{self._batch}/total", self._remaining_total))
+        self._grants = [one for one in members if one.limit.name in self._ledger.grants]
         return members
 
     @property
@@ -176,47 +156,25 @@ class CallDollars(_CallFunds):
         rooms = [room.free + one.held_elsewhere for one in self._grants if (room := one.room())]
         return max(0, min(rooms)) + self.reserved + self.spent if rooms else None
 
-    def shared_shortfall(self, needed: int) -> str:
-        """Describes the batch's total or the daily limit if it cannot cover `needed`."""
-        if (blocker := self.blocker(needed)) == "total":
-            spent = format_cost(self._totals.spent_microusd(self._batch))
-            limit = format_cost(self._entry.config.total_spend_max_microusd or 0)
-            return f"its batch has spent {spent} of --total-spend-max {limit}"
-        return self._daily.describe(self._payer) if blocker == "daily" else ""
-
-    def take_daily_warning(self) -> str:
-        """Returns a warning for the first process that finds its account near the daily limit."""
-        return self._daily.take_warning(self._payer)
-
     def hold(self, units: int) -> None:
         """Reserves `units` micro-dollars. A grant counts them as spent until they are released."""
-        if units:
-            self._ledger.grants.reserve_cost(self._account, units)
-        self._daily.reserve(self._payer, units)
-        self._totals.reserve(self._batch, units)
+        self.limits.reserve(units)
         self.reserved += units
 
     def release(self, units: int) -> None:
         """Frees a reservation."""
-        self._ledger.grants.release_cost(self._account, units)
-        self._daily.release(self._payer, units)
-        self._totals.reserve(self._batch, -units)
-        self.reserved -= units
+        self.hold(-units)
 
     def spend(self, units: int) -> None:
         """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
-        self._daily.spend(self._payer, units)
-        self._totals.spend(self._batch, units)
+        self.limits.spend(units)
 
     def record_overrun(self, units: int) -> None:
         """Charges a cost that exceeds the limit to every limit that other jobs share."""
-        self._ledger.grants.release_cost(self._account, -units)
-        self._daily.reserve(self._payer, units)
-        self._daily.spend(self._payer, units)
-        self._totals.reserve(self._batch, units)
-        self._totals.spend(self._batch, units)
+        self.limits.reserve(units)
+        self.limits.spend(units)
 
 
 class CallEnergy(_CallFunds):
@@ -251,6 +209,8 @@ class CallEnergy(_CallFunds):
         super().__init__(ledger, entry)
         self._purse = purse
         self._uses_account = uses_account
+        self._is_remote = bool(entry.config.home_share)
+        self._ceiling_credits = 0
         self.is_paid = is_paid
         self.account_paid = 0
         self.pending = 0
@@ -264,9 +224,26 @@ class CallEnergy(_CallFunds):
         """Spending to record in the ledger once the worker confirms the pending debit."""
 
     @property
+    def outside_spent(self) -> int:
+        """The energy of settled calls that the process's own balance has not paid for."""
+        return self.spent - self._unrecorded - self._purse_paid
+
+    @property
     def outside_purse(self) -> int:
         """The call energy, spent or reserved, that the process's own balance does not cover."""
-        return self.spent - self._unrecorded - self._purse_paid + self._outside_held
+        return self.outside_spent + self._outside_held
+
+    @property
+    def own_credits(self) -> int:
+        """What a call may reserve from the process's own balance."""
+        self._purse.settle(self._entry)
+        return self._in_purse(True)
+
+    def set_ceiling(self, credits: int | None) -> None:
+        """Sets what an account on another node can pay in all; None if it only counts energy."""
+        self.is_paid, self._ceiling_credits = credits is not None, credits or 0
+        if self._entry.config.has_unpaid_calls == self.is_paid:  # It outlasts a crash.
+            self._entry.config = replace(self._entry.config, has_unpaid_calls=not self.is_paid)
 
     def rooms(self) -> Room:
         """Returns the microjoules that a call may reserve."""
@@ -305,15 +282,18 @@ class CallEnergy(_CallFunds):
         return max(0, credits - reserve)
 
     def _in_account(self, keeps_reserve: bool) -> int:
-        credits = self._ledger.balance(self._account) if self._uses_account else 0
+        if self._is_remote:
+            credits = self._ceiling_credits - self.outside_purse
+        else:
+            credits = self._ledger.balance(self._account) if self._uses_account else 0
         return self._without_reserve(credits) if keeps_reserve else max(0, credits)
 
     def _without_reserve(self, credits: int) -> int:
-        return max(0, credits - (credits + self._outside_held) // SHUTDOWN_DIVISOR)
+        return without_reserve(credits, self._outside_held)
 
     def join_limits(self, scheduler: CallScheduler) -> list[LimitMember]:
         """Joins the account, or each grant above the job, if it pays for calls."""
-        if not (self.is_paid and self._uses_account):
+        if self._is_remote or not (self.is_paid and self._uses_account):
             return []
         ledger = self._ledger
         root = ledger.grants.root_account(self._account)
@@ -322,8 +302,7 @@ class CallEnergy(_CallFunds):
             credits = ledger.balance(root) if name == root else ledger.grants.own_remaining_uj(name)
             if credits is None:
                 return None
-            self._purse.settle(self._entry)
-            return LimitRoom(self._without_reserve(credits), self._in_purse(True))
+            return LimitRoom(self._without_reserve(credits), self.own_credits)
 
         return [
             LimitMember(
@@ -345,7 +324,7 @@ class CallEnergy(_CallFunds):
             from_account = max(self._in_account(True), beyond_purse)
         most = Room(headroom(self._ledger, self._entry), from_account).usable
         outside = units if most is None else min(units, most)
-        if outside and self.is_paid:
+        if outside and self.is_paid and not self._is_remote:
             self._ledger.hold_call(self._account, outside)
         self._outside_held += outside
         self.reserved += units
@@ -394,7 +373,7 @@ class CallEnergy(_CallFunds):
         entry = self._entry
         if not self.is_paid:
             purse_price = 0
-        elif outside_ended:
+        elif outside_ended and not self._is_remote:
             self._ledger.settle_call(self._account, outside_ended, outside_price, process=entry.pid)
             self.account_paid += outside_price
         if purse_ended:

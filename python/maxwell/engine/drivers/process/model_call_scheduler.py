@@ -5,17 +5,32 @@ A turn of the event loop serves only the jobs that can make progress, however ma
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
+from maxwell.engine.drivers.process.remote_payer import PayerReports
 from maxwell.gateway.shared_limits import SharedLimit
 
 if TYPE_CHECKING:
-    from maxwell.gateway.handle import Gateway
+    from maxwell.gateway.call_admission import CallAdmission
     from maxwell.gateway.scheduling.scheduler import RateScheduler
     from maxwell.util.clock import Clock
 
 RETRY_NS: Final = 80_000_000
 """Just under an epoch. Causes such as a raised limit send no notice, and are found by retrying."""
+
+
+class ServedJob(Protocol):
+    """A job's `Gateway`, or what stands in for a job on another node."""
+
+    @property
+    def number(self) -> int: ...
+    @property
+    def calls(self) -> CallAdmission: ...
+    @property
+    def awaits_commit(self) -> bool: ...
+    @property
+    def is_stopping(self) -> bool: ...
+    def serve(self) -> None: ...
 
 
 class CallScheduler:
@@ -27,22 +42,24 @@ class CallScheduler:
 
     Attributes:
         may_commit: false while reservations are being collected for the next commit.
+        reports: reaches the payers of the jobs whose accounts are on other nodes.
     """
 
     def __init__(self, rates: RateScheduler, clock: Clock) -> None:
         self.rates: Final = rates
         self._clock = clock
         self.may_commit = False
+        self.reports: Final = PayerReports()
         self._limits: dict[tuple[str, int], SharedLimit] = {}
         self._changed: dict[SharedLimit, None] = {}
         """The limits at which a waiting call may be able to start."""
         self._with_queue: dict[SharedLimit, None] = {}
-        self._waiting: dict[int, Gateway] = {}
+        self._waiting: dict[int, ServedJob] = {}
         """The jobs with a waiting call, by their number in the gateway."""
-        self._unqueued: dict[int, Gateway] = {}
+        self._unqueued: dict[int, ServedJob] = {}
         """Those with a call that no shared limit will retry."""
-        self._uncommitted: dict[int, Gateway] = {}
-        self._stopping: dict[int, Gateway] = {}
+        self._uncommitted: dict[int, ServedJob] = {}
+        self._stopping: dict[int, ServedJob] = {}
         self._retry_at_ns = 0
 
     @property
@@ -61,7 +78,7 @@ class CallScheduler:
         if not limit.jobs:
             del self._limits[limit.name, limit.dimension]
 
-    def track(self, job: Gateway) -> None:
+    def track(self, job: ServedJob) -> None:
         """Notes what a job's calls are waiting for."""
         for jobs, is_member in (
             (self._waiting, job.calls.waiting),
@@ -94,6 +111,7 @@ class CallScheduler:
                 self.may_commit = False
             if not self._changed:
                 break
+        self.reports.run(now_ns)
 
     def _serve_queues(self) -> None:
         while self._changed:

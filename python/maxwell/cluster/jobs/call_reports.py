@@ -1,0 +1,53 @@
+"""Carries the reports on remote jobs' model calls to the node that holds the paying account."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import CallAnswers, ReportCalls
+from maxwell.errors import MaxwellError
+from maxwell.util.coalescer import Coalescer
+
+if TYPE_CHECKING:
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.records.call_approvals import CallAnswer
+
+CALLS_PATH: Final = "/v1/cluster/calls"
+TIMEOUT_S: Final = 10.0
+GROUP_ITEMS_MAX: Final = 100
+"""The reports in one request, which keeps it within a small `max_payload`."""
+
+_answers_decoder: Final = msgspec.json.Decoder(CallAnswers)
+
+
+class CallReporter:
+    """Sends the reports for each home node in groups, so that they share a commit there."""
+
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+        self._member, self._engine = member, engine
+        self._outbox = Coalescer(self._send, GROUP_ITEMS_MAX)
+
+    async def send(self, sent: messages.CallsChanged) -> None:
+        """Delivers a report, and passes its answer to the engine."""
+        with suppress(MaxwellError):  # The node is stopping.
+            await self._outbox.add(sent.home, [sent])
+
+    async def _send(self, home: str, group: list[messages.CallsChanged]) -> None:
+        member, request = self._member, ReportCalls([sent.report for sent in group], home)
+        answers: list[CallAnswer | None] = [None] * len(group)
+        with suppress(MaxwellError):  # The engine reports again.
+            if (holder := member.reconciler.holder_of(home)) == member.name:
+                answers[:] = (await member.billing.approve(request)).answers
+            else:
+                body = msgspec.json.encode(request)
+                reply = await member.relay.request(
+                    holder, "POST", CALLS_PATH, body, timeout_s=TIMEOUT_S
+                )
+                answers[:] = _answers_decoder.decode(reply.body).answers
+        replies = [(s.pid, s.report.version, a) for s, a in zip(group, answers, strict=True)]
+        await self._engine.request(messages.CallsAnswered(replies), messages.Done)

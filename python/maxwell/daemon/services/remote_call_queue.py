@@ -1,0 +1,175 @@
+"""Stands in for a job on another node, at the limits that it shares with this node's jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Self
+
+from maxwell.engine.core.spending_limits import without_reserve
+from maxwell.gateway.billing_ipc import Reserve
+from maxwell.gateway.budget import Purse
+from maxwell.gateway.budget_hooks import PurseOwner
+from maxwell.gateway.call_admission import CallAdmission
+from maxwell.gateway.concurrent_shares import COST, ENERGY
+from maxwell.gateway.shared_limits import LimitMember, LimitRoom
+from maxwell.market.payer_limits import LedgerLimits
+from maxwell.records.call_approvals import CallAnswer, PayerLimit
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.model_bill import CallRecord
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.daemon.storage.state import RemoteCallsRow
+    from maxwell.engine.drivers.process.model_call_scheduler import CallScheduler
+    from maxwell.market.ledger import Ledger
+    from maxwell.records.call_approvals import CallReport, CallUsage
+    from maxwell.util.clock import Clock
+
+_CALL: Final = CallRecord(provider="", model="", operation="")
+
+
+class _Funds:
+    """The `Funds` of one dimension. Only `RemoteCallManager` spends them."""
+
+    def __init__(self, room: Callable[[], int | None], hold: Callable[[int], None]) -> None:
+        self._room, self._hold = room, hold
+
+    @property
+    def room(self) -> int | None:
+        room = self._room()
+        return room and max(0, room)
+
+    free = left = ceiling = room
+
+    @property
+    def source(self) -> Self:
+        return self
+
+    def hold(self, units: int) -> None:
+        self._hold(units)
+
+    def release(self, units: int) -> None:
+        """Does nothing, because each report replaces the holds."""
+
+    spend = release
+
+
+class RemoteCallQueue(PurseOwner):
+    """One remote attempt's calls. `calls` has those that its node is not yet known to have sent.
+
+    Attributes:
+        held: what all its calls hold of the account and its limits.
+    """
+
+    awaits_commit = is_stopping = False
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        scheduler: CallScheduler,
+        number: int,
+        row: RemoteCallsRow,
+        clock: Clock,
+        *,
+        charges_energy: bool,
+    ) -> None:
+        self._ledger, self._scheduler = ledger, scheduler
+        self._payer, self._batch, self._charges_energy = row.payer, row.batch, charges_energy
+        self.number: Final = number
+        self.held = self._reported = NOTHING
+        self._limits = LedgerLimits(ledger, row.payer, row.batch)
+        self._own_credits = self._sent_calls = 0
+        self._amounts: dict[int, Amount | None] = {}
+        members = [
+            LimitMember.of_dollars(scheduler.limit(name, COST), remaining)
+            for name, remaining in self._limits.queues().items()
+        ]
+        if charges_energy:
+            limit = scheduler.limit(row.payer, ENERGY)
+            members.append(LimitMember(limit, self._energy_room, lambda: self.held.energy_uj))
+        self.shared_limits = members
+        energy = _Funds(
+            lambda: sum(self._energy_room()) if charges_energy else None,
+            lambda units: self._hold(Amount(min(units, self._energy_room().free))),
+        )
+        dollars = _Funds(self._dollar_room, lambda units: self._hold(Amount(0, units)))
+        purse = Purse(None, energy_from=energy, cost_from=dollars)
+        self.calls: Final = CallAdmission({0: purse}, self, clock)
+
+    @property
+    def in_flight(self) -> int:
+        """The number of calls that may have been sent."""
+        return self._sent_calls + len(self.calls.in_flight)
+
+    def _energy_room(self) -> LimitRoom:
+        free = without_reserve(self._ledger.balance(self._payer), self.held.energy_uj)
+        return LimitRoom(free, self._own_credits)
+
+    def _dollar_room(self) -> int | None:
+        rooms = self._limits.remaining_microusd().values()
+        return min((room for room in rooms if room is not None), default=None)
+
+    def _hold(self, amount: Amount) -> None:
+        """Adds to `held`, or subtracts a negative amount."""
+        ledger, credits = self._ledger, amount.energy_uj * self._charges_energy
+        self.held += Amount(credits, amount.cost_microusd)
+        ledger.held_remotely[self._payer] += credits
+        ledger.daily_limits.held_remotely[self._payer] += amount.cost_microusd
+        ledger.batch_totals.hold_remotely(self._batch, amount.cost_microusd)
+
+    def set_in_flight(self, held: Amount, count: int) -> None:
+        """Replaces the calls that the attempt's node has sent."""
+        approved = sum((call.funds.amount for call in self.calls.in_flight.values()), NOTHING)
+        # The job's own balance pays for the rest of their energy.
+        credits = min(approved.energy_uj, max(0, self.held.energy_uj - self._reported.energy_uj))
+        self._hold(held + Amount(credits, approved.cost_microusd) - self.held)
+        self._reported, self._sent_calls = held, count
+        self.calls.set_external(held, count)
+
+    def update(self, report: CallReport) -> None:
+        """Follows a report. An answer that it no longer asks for has arrived, or is not needed."""
+        asks, calls = {ask.id: ask for ask in report.asks}, self.calls
+        for number in [number for number in self._amounts if number not in asks]:
+            if self._amounts.pop(number) is not None:
+                calls.settle(number, NOTHING)
+        for request in [request for request in calls.waiting.values() if request.id not in asks]:
+            calls.cancel(request)
+        self._own_credits = report.own_credits
+        self.set_in_flight(report.held, report.in_flight)
+        for ask in report.asks:
+            if ask.id not in self._amounts and ask.id not in calls.waiting:
+                mode = "final" if ask.may_wait else "immediate"
+                calls.add(Reserve(ask.id, 0, ask.most, ask.least, _CALL, mode, ask.enough))
+
+    def serve(self) -> None:
+        """Decides on the calls that wait. The next report collects the answers."""
+        for decision in self.calls.decide(self.number):
+            self._amounts[decision.request.id] = decision.amount
+        self._scheduler.track(self)
+
+    def answer(self, used: CallUsage) -> CallAnswer:
+        """Returns the answer to the latest report, given the calls that are paid for."""
+        self.serve()
+        counted, is_denied = (
+            used.cost_microusd + self.held.cost_microusd,
+            None in self._amounts.values(),
+        )
+        limits = {
+            kind: PayerLimit(counted + room, self._limits.describe(kind) if is_denied else "")
+            for kind, room in self._limits.remaining_microusd().items()
+            if room is not None
+        }
+        credits = used.credits + self.held.energy_uj + self._ledger.balance(self._payer)
+        ceiling = credits if self._charges_energy else None
+        return CallAnswer(dict(self._amounts), ceiling, limits, self._limits.take_warning())
+
+    def close(self) -> None:
+        """Releases all holds."""
+        self.calls.drop_waiting()
+        for number in list(self.calls.in_flight):
+            self.calls.settle(number, NOTHING)
+        self.set_in_flight(NOTHING, 0)
+        self._scheduler.track(self)
+        for member in self.shared_limits:
+            member.close()
+            self._scheduler.forget_if_unused(member.limit)

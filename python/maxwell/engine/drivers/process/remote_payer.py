@@ -1,0 +1,146 @@
+"""Reports the model calls of cluster jobs to the nodes that hold their accounts.
+
+`maxwell.daemon.services.remote_calls` answers there. A job has one report outstanding at a time, so
+each report replaces what the previous answer had approved.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.call_approvals import Approvals
+from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.model_bill import total
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.process.model_call_funds import CallEnergy
+    from maxwell.gateway.handle import Gateway
+    from maxwell.market.payer_limits import RemoteLimits
+
+RETRY_NS: Final = NS_PER_S // 4
+"""The interval between reports while a call waits for funds or the payer is unreachable."""
+KEEPALIVE_NS: Final = 5 * NS_PER_S
+"""The same while calls are in flight, which the payer would otherwise charge as unconfirmed."""
+LOST_NS: Final = 30 * NS_PER_S
+"""The API process has answered by then, unless it has crashed."""
+
+
+class PayerReports:
+    """Sends each job's report when it is due.
+
+    Attributes:
+        send: passes a home node's name, a process number and its report to the API process.
+    """
+
+    def __init__(self) -> None:
+        self.send: Callable[[str, int, CallReport], object] = lambda _home, _pid, _report: None
+        self.payers: Final[dict[int, RemotePayer]] = {}
+        self.changed: Final[dict[RemotePayer, None]] = {}
+        self._checked_ns = 0
+
+    def run(self, now_ns: int) -> None:
+        """Sends the reports that have changed, and repeats those that are due."""
+        due = list(self.changed)
+        self.changed.clear()
+        if self.payers and now_ns - self._checked_ns >= RETRY_NS // 2:
+            self._checked_ns, due = now_ns, list(self.payers.values())
+        for payer in due:
+            payer.report_if_due(now_ns)
+
+    def on_answers(
+        self, answers: Iterable[tuple[int, int, CallAnswer | None]], now_ns: int
+    ) -> None:
+        """Applies answers, each given with its process number and the report's version."""
+        for number, version, answer in answers:
+            if (payer := self.payers.get(number)) is not None:
+                payer.on_answer(version, answer, now_ns)
+
+    def on_api_restart(self) -> None:
+        """Repeats the reports that the previous API process may not have delivered."""
+        for payer in self.payers.values():
+            payer.abandon_report()
+
+
+class RemotePayer:
+    """The link between one job's gateway and its account's node."""
+
+    def __init__(
+        self,
+        reports: PayerReports,
+        entry: ProcessEntry,
+        gateway: Gateway,
+        funds: tuple[CallEnergy, RemoteLimits],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._reports, self._entry, self._gateway, self._warn = reports, entry, gateway, warn
+        self._energy, self._limits = funds
+        self._approvals = gateway.calls.approvals = Approvals(self.on_change)
+        self._version = entry.number << 32  # A VM that outlives the daemon keeps its share.
+        self._sent: CallReport | None = None
+        self._is_changed = False
+        self._due_ns: int | None = None
+        reports.payers[entry.number] = self
+
+    def on_change(self) -> None:
+        """Has a report sent as soon as none is outstanding."""
+        self._is_changed, self._reports.changed[self] = True, None
+
+    def report_if_due(self, now_ns: int) -> None:
+        is_due = self._due_ns is not None and now_ns >= self._due_ns
+        if is_due or (self._is_changed and self._sent is None):
+            self._sent, self._is_changed, self._due_ns = self._report(), False, now_ns + LOST_NS
+            self._reports.send(self._entry.config.home_node, self._entry.number, self._sent)
+
+    def abandon_report(self) -> None:
+        if self._sent is not None:
+            self._due_ns = 0
+
+    def _report(self) -> CallReport:
+        self._version += 1
+        config, bill, energy = self._entry.config, total(self._entry.models), self._energy
+        calls, unused = self._gateway.calls.in_flight.values(), self._approvals.unused
+        held_microusd = sum(call.funds.amount.cost_microusd for call in calls)
+        asks = tuple(self._approvals.asked.values())
+        return CallReport(
+            share=config.home_share,
+            version=self._version,
+            batch=config.cluster_batch,
+            used=CallUsage(
+                bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, energy.outside_spent
+            ),
+            held=Amount(energy.outside_purse - energy.outside_spent, held_microusd) + unused,
+            in_flight=len(calls) + len(self._approvals.answers),
+            own_credits=energy.own_credits if asks else 0,
+            asks=asks,
+        )
+
+    def on_answer(self, version: int, answer: CallAnswer | None, now_ns: int) -> None:
+        """Applies the reply to a report. `answer` is None if the payer was unreachable."""
+        if (sent := self._sent) is None or sent.version != version:
+            return
+        self._sent, self._due_ns = None, now_ns + RETRY_NS
+        self._approvals.on_answer(sent.asks, {} if answer is None else answer.amounts)
+        if answer is None:
+            self._is_changed = False  # The retry has the changes.
+            return
+        self._energy.set_ceiling(answer.ceiling_credits)
+        self._limits.limits = answer.limits
+        if answer.warning:
+            self._warn(answer.warning)
+        self._gateway.serve()
+        approved = {number for number, amount in answer.amounts.items() if amount is not None}
+        if self._is_changed or not approved <= self._gateway.calls.in_flight.keys():
+            self.on_change()
+        if not self._approvals.asked:
+            is_idle = sent.held == NOTHING and not (sent.in_flight or approved)
+            self._due_ns = None if is_idle else now_ns + KEEPALIVE_NS
+
+    def close(self) -> None:
+        """Stops reporting. The attempt's bill has the rest."""
+        del self._reports.payers[self._entry.number]
+        self._reports.changed.pop(self, None)

@@ -1,0 +1,121 @@
+"""The dollar limits that jobs share: grants, a daily limit and a batch's total."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from maxwell.records.call_approvals import PayerLimit
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.market.ledger import Ledger
+
+_UNKNOWN: Final = PayerLimit(1 << 50)
+
+
+class PayerLimits(Protocol):
+    """Counts one job's model calls against those limits, which are named by their `Blocker`."""
+
+    def remaining_microusd(self) -> Mapping[str, int | None]:
+        """Returns what calls may still reserve under each limit; None if it is not set."""
+        ...
+
+    def queues(self) -> dict[str, Callable[[], int | None]]:
+        """Returns the rest of each limit at which this node's calls queue, by a unique name."""
+        ...
+
+    def describe(self, blocker: str) -> str:
+        """Describes the batch's total or the daily limit; empty for other limits."""
+        ...
+
+    def take_warning(self) -> str:
+        """Returns a warning for the first process that finds its account near the daily limit."""
+        ...
+
+    def reserve(self, microusd: int) -> None:
+        """Counts a reservation, or frees one if it is negative."""
+        ...
+
+    def spend(self, microusd: int) -> None:
+        """Makes a part of a reservation final."""
+        ...
+
+
+class LedgerLimits:
+    """The `PayerLimits` of an account or grant in this node's ledger."""
+
+    def __init__(self, ledger: Ledger, account: str, batch: str) -> None:
+        self._grants, self._daily, self._totals = (
+            ledger.grants,
+            ledger.daily_limits,
+            ledger.batch_totals,
+        )
+        self._account, self._payer, self._batch = account, ledger.grants.payer_of(account), batch
+
+    def remaining_microusd(self) -> Mapping[str, int | None]:
+        return {
+            "total": self._totals.remaining_microusd(self._batch),
+            "daily": self._daily.remaining_microusd(self._payer),
+            "grant": self._grants.remaining_microusd(self._account),
+        }
+
+    def queues(self) -> dict[str, Callable[[], int | None]]:
+        grants = self._grants
+        found: dict[str, Callable[[], int | None]] = {
+            name: partial(grants.own_remaining_microusd, name)
+            for name in grants.ancestry(self._account)
+        }
+        # The operator can set a daily limit later.
+        found[f"{self._payer}/day"] = partial(self._daily.remaining_microusd, self._payer)
+        if self._totals.remaining_microusd(self._batch) is not None:
+            found[f"{self._batch}/total"] = partial(self._totals.remaining_microusd, self._batch)
+        return found
+
+    def describe(self, blocker: str) -> str:
+        if blocker == "total":
+            return self._totals.describe(self._batch)
+        return self._daily.describe(self._payer) if blocker == "daily" else ""
+
+    def take_warning(self) -> str:
+        return self._daily.take_warning(self._payer)
+
+    def reserve(self, microusd: int) -> None:
+        self._grants.release_cost(self._account, -microusd)
+        self._daily.reserve(self._payer, microusd)
+        self._totals.reserve(self._batch, microusd)
+
+    def spend(self, microusd: int) -> None:
+        self._daily.spend(self._payer, microusd)
+        self._totals.spend(self._batch, microusd)
+
+
+class RemoteLimits:
+    """The `PayerLimits` of an account on another node, as of that node's latest answer.
+
+    That node enforces them. `is_limited` says whether the account is known to have one.
+    """
+
+    def __init__(self, *, is_limited: bool) -> None:
+        self.limits: Mapping[str, PayerLimit] = {"daily": _UNKNOWN} if is_limited else {}
+        self._counted_microusd = 0
+
+    def remaining_microusd(self) -> Mapping[str, int | None]:
+        counted = self._counted_microusd
+        return {kind: limit.ceiling_microusd - counted for kind, limit in self.limits.items()}
+
+    def queues(self) -> dict[str, Callable[[], int | None]]:
+        return {}
+
+    def describe(self, blocker: str) -> str:
+        return self.limits.get(blocker, _UNKNOWN).text
+
+    def take_warning(self) -> str:
+        return ""
+
+    def reserve(self, microusd: int) -> None:
+        self._counted_microusd += microusd
+
+    def spend(self, microusd: int) -> None:
+        del microusd

@@ -1,0 +1,68 @@
+"""The messages with which a cluster job has its model calls approved by its account's node.
+
+A report states totals, so a lost or repeated one is harmless. An answer takes effect only once the
+cluster has stored it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+
+
+class CallUsage(msgspec.Struct, frozen=True, array_like=True):
+    """The settled model calls of one attempt."""
+
+    calls: int = 0
+    cost_microusd: int = 0
+    unconfirmed_microusd: int = 0
+    credits: int = 0
+    """Their energy, without what the job's own balance has paid."""
+
+
+class CallAsk(msgspec.Struct, frozen=True, array_like=True):
+    """A call that waits for funds; see `maxwell.gateway.billing_ipc.Reserve`."""
+
+    id: int
+    most: Amount
+    least: Amount
+    enough: Amount | None
+    may_wait: bool
+
+
+class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The state of one attempt's model calls."""
+
+    share: str
+    """The ID of the attempt's share of a reservation."""
+    version: int
+    batch: str = ""
+    used: CallUsage = CallUsage()
+    held: Amount = NOTHING
+    """What the calls in flight hold of the account and its limits."""
+    in_flight: int = 0
+    own_credits: int = 0
+    """What the job's own balance can add to a call."""
+    asks: tuple[CallAsk, ...] = ()
+
+
+class PayerLimit(msgspec.Struct, frozen=True):
+    """A dollar limit that a job shares with others."""
+
+    ceiling_microusd: int
+    """What the attempt has spent and holds, plus the rest of the limit."""
+    text: str = ""
+    """Describes the limit, if a call was denied."""
+
+
+class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The reply to a `CallReport`."""
+
+    amounts: dict[int, Amount | None] = {}
+    """The reservation of each call that need not wait any longer, or None if it is denied."""
+    ceiling_credits: int | None = None
+    """Like `ceiling_microusd` for the account's balance; None if calls' energy is not charged."""
+    limits: dict[str, PayerLimit] = {}
+    """By `Blocker`."""
+    warning: str = ""
