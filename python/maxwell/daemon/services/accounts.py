@@ -38,6 +38,9 @@ class AccountManager:
         economy.common_account = DEFAULT_ACCOUNT
         has_income = economy.shares_ppm[DEFAULT_ACCOUNT] > 0
         self._shares: dict[str, int] = {DEFAULT_ACCOUNT: 0}
+        """Each account's share of its home's income; 0 for an adopted default account."""
+        self._income_ppm: dict[str, int] = {}
+        """Its share of this node's income."""
         self._last_used_s: dict[str, float] = {}
         """Last-use time of each account that a submission created."""
         self._checked_s = self._engine.clock.source.monotonic_s()
@@ -45,12 +48,27 @@ class AccountManager:
         """Numeric IDs of closed accounts, reused because workers retain state for every ID."""
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
-            self._shares[name] = row.share_ppm if has_income and "@" not in name else 0
+            self._shares[name] = row.share_ppm if has_income or "@" in name else 0
             if row.is_brought and "@" not in name:
                 self._last_used_s[name] = self._checked_s
         if has_income:
-            self._shares[DEFAULT_ACCOUNT] = PPM - sum(self._shares.values())
-            economy.set_shares(self._shares)
+            own = (ppm for name, ppm in self._shares.items() if "@" not in name)
+            self._shares[DEFAULT_ACCOUNT] = PPM - sum(own)
+        self._divide_income()
+
+    def _divide_income(self) -> None:
+        """Gives each adopted home an equal part of the default account's share, rounded down."""
+        defaults = [name for name in self._shares if name == _default_of(name)]
+        part_ppm = self._shares[DEFAULT_ACCOUNT] // len(defaults)
+        shares = self._shares | dict.fromkeys(defaults, part_ppm)
+        shares[DEFAULT_ACCOUNT] += self._shares[DEFAULT_ACCOUNT] % len(defaults)
+        for name, ppm in self._shares.items():
+            if "@" in name and name not in defaults:
+                shares[name] = min(part_ppm * ppm // PPM, shares.get(_default_of(name), 0))
+                if shares[name]:
+                    shares[_default_of(name)] -= shares[name]
+        self._income_ppm = shares
+        self._engine.economy.set_shares(shares)
 
     def require(self, name: str) -> str:
         """Returns `name` if the account exists, or raises `NodeError` (MX2002)."""
@@ -70,8 +88,8 @@ class AccountManager:
             self._free_numbers.append(self._engine.economy.close_account(name, DEFAULT_ACCOUNT))
             self._forget(name)
             return
-        row, self._shares[name] = replace(row, number=self._new_number()), 0
-        if "@" not in name:  # An adopted account receives no income here.
+        row, self._shares[name] = replace(row, number=self._new_number()), row.share_ppm
+        if "@" not in name:
             row = replace(row, share_ppm=min(row.share_ppm, self._shares[DEFAULT_ACCOUNT]))
             self._shares[name] = row.share_ppm
             self._shares[DEFAULT_ACCOUNT] -= row.share_ppm
@@ -79,7 +97,7 @@ class AccountManager:
                 self._last_used_s[name] = self._engine.clock.source.monotonic_s()
         self._rows[name] = row
         self._engine.economy.adopt_account(name, row.number)
-        self._engine.economy.set_shares(self._shares)
+        self._divide_income()
 
     def _new_number(self) -> int:
         return self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
@@ -114,7 +132,7 @@ class AccountManager:
         return api.Account(
             name=name,
             balance_credits=self._engine.economy.ledger.held(name),
-            share_ppm=self._shares[name],
+            share_ppm=self._income_ppm[name],
             processes=sum(not entry.config.home_account for entry in active),
             daily_spend_max_microusd=daily.limit_microusd(name),
             spent_today_microusd=daily.spent_microusd(name),
@@ -128,14 +146,19 @@ class AccountManager:
     def fund(self, name: str, credits: int) -> None:
         """Transfers credits from the default account to the named account.
 
+        An adopted account draws on its home's default account if that can pay, or else on this
+        node's.
+
         Raises:
             InsufficientEnergy: MX1301 if the default account's balance is too low.
             NodeError: MX2002 if the account does not exist.
         """
-        source = _default_of(self.require(name))
-        if source != DEFAULT_ACCOUNT:
+        ledger, source = self._engine.economy.ledger, _default_of(self.require(name))
+        if source == name or ledger.balance(source) < credits:
+            source = DEFAULT_ACCOUNT
+        if "@" in name or ledger.held_remotely[source]:
             self.require_funds(source, credits)
-        self._engine.economy.ledger.move(source, name, credits)
+        ledger.move(source, name, credits)
 
     def open(
         self,
@@ -185,7 +208,7 @@ class AccountManager:
             if account.daily_spend_max_microusd is not None:
                 self.limit(account.name, account.daily_spend_max_microusd)
         self._shares[DEFAULT_ACCOUNT] = left_ppm
-        economy.set_shares(self._shares)
+        self._divide_income()
 
     def open_or_top_up(self, accounts: Iterable[AccountConfig], *, escrows_uj: int) -> None:
         """Opens a submission's new accounts and tops up its existing ones.
@@ -266,10 +289,11 @@ class AccountManager:
         self._forget(name)
 
     def _forget(self, name: str) -> None:
-        self._shares[DEFAULT_ACCOUNT] += self._shares.pop(name)
+        share_ppm = self._shares.pop(name)
+        self._shares[DEFAULT_ACCOUNT] += 0 if "@" in name else share_ppm
         self._last_used_s.pop(name, None)
         del self._rows[name]
-        self._engine.economy.set_shares(self._shares)
+        self._divide_income()
 
     def check_funds(self, process: ProcessConfig, new_accounts: Iterable[AccountConfig]) -> None:
         """Rejects a process that its account can never fund.
@@ -296,7 +320,7 @@ class AccountManager:
         if max(balance, self._income_cap(name)) >= needed:
             return
         detail = f"can accumulate at most {format_energy(self._income_cap(name))} of income"
-        if self._shares[name] == 0:
+        if self._income_ppm[name] == 0:
             detail = f"has {format_energy(balance)}"
         raise InsufficientEnergy(
             f"account {name!r} {detail}, but process {process.name!r} requires "
@@ -311,23 +335,29 @@ class AccountManager:
 
     def _income_cap(self, name: str) -> int:
         """Returns the maximum income, in credits, that an account may accumulate."""
-        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // PPM
+        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares_of_cap(name) // PPM
+
+    def _shares_of_cap(self, name: str) -> int:
+        """An adoption must not make the savings of this node's own accounts expire."""
+        return self._income_ppm[name] if "@" in name else self._shares[name]
 
     def expire_income(self) -> None:
         """Removes credits in excess of one hour's income from each account that receives income.
 
         The default power cap spares the budget of an earlier boot or of a replaced node, which
-        would otherwise be lost by omitting `--budget`.
+        would otherwise be lost by omitting `--budget`. An adopted account keeps what it brought.
         """
         economy, ledger = self._engine.economy, self._engine.economy.ledger
         spared = (
             ledger.minted("budget") + ledger.minted("adopted") if economy.has_default_cap else 0
         )
-        for name, share_ppm in self._shares.items():
+        for name, share_ppm in self._income_ppm.items():
             if share_ppm:
                 limit = self._income_cap(name) + (spared if name == DEFAULT_ACCOUNT else 0)
                 if (surplus := ledger.balance(name) - limit) > 0:
-                    ledger.expire(name, surplus)
+                    recent = economy.recent_income[name]
+                    ledger.expire(name, min(surplus, recent) if "@" in name else surplus)
+        economy.recent_income.clear()
 
 
 def _default_of(name: str) -> str:

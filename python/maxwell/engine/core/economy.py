@@ -7,6 +7,7 @@ the ledger with each process's usage counters.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.config.schema import GPU_FLOAT_UJ
@@ -70,6 +71,7 @@ class Economy:
         forward_rewards: subscribes a process to the rewards that the cluster verifies, and returns
             their names.
         on_basic_income: called with the live processes and the credits paid to each account.
+        recent_income: the new credits of each account since the caller last cleared this.
         remote_jobs: verifier keys of cluster jobs, whose state survives a restart.
 
     Raises:
@@ -92,6 +94,7 @@ class Economy:
         self.rent_mw = 0
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
+        self.recent_income: Final = Counter[str]()
         self.remote_jobs: Collection[int] = ()
         self.payers: Final = self.ledger.grants.payers
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
@@ -345,6 +348,7 @@ class Economy:
         The basic income is an equal payment to every account that has a live process.
         """
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
+        self.recent_income.update(by_account)
         alive = [entry for entry in entries if entry.is_alive]
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
         per_account = self.ledger.basic_income(accounts)
