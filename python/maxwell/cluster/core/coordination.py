@@ -111,7 +111,7 @@ class Coordination:
         else:
             # The failed node may have resumed a VM's checkpoint, so no other node may.
             row = vm_rows.restarted(row, f"node {row.node} went down")
-            row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")
+            row = replace(row, refused=(), losses=0, retry_delay_ns=0, evacuated_from="")
             actions.append(
                 self._assignment.offer(replace(row, reason=f"node {row.node} is unreachable"))
             )

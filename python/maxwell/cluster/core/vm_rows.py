@@ -90,7 +90,8 @@ def suspended(row: JobRow, checkpoint: VmCheckpoint, cost: AttemptCost) -> JobRo
         run_ms=vm.run_ms + checkpoint.run_ms,
     )
     previous = (*row.previous, attempt)[-ATTEMPTS_MAX:]
-    return replace(row, vm=vm, previous=previous, pid=0, fence=row.fence + 1, retry_delay_ns=0)
+    row = replace(row, losses=0, retry_delay_ns=0)
+    return replace(row, vm=vm, previous=previous, pid=0, fence=row.fence + 1)
 
 
 def without_holder(row: JobRow, node: str) -> JobRow:
