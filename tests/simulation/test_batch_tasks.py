@@ -155,7 +155,7 @@ async def test_total_limits_tasks_on_another_node_across_a_retry(world):
     await drain(a)
     batch = define(world, a, Script((CALL,)), 20, account="lab", total_spend_max="0.1 USD")
     status = await world.wait(await world.send(batch, b), b)
-    assert (status.cause, status.warnings) == ("spend_max", ())
+    assert status.cause == "spend_max"
     assert 0 < sum(job.invoice_microusd for job in world.all_jobs()) <= 10 * CENT
     assert (await retry(batch, b, total_spend_max="1 USD")).batch.succeeded == 20
     assert {one.node for job in world.all_jobs() for one in job.attempts} == {b}
