@@ -206,3 +206,17 @@ async def test_kill_is_stored_in_a_field_that_an_older_node_obeys(world):
     await world.kill(job)
     assert stored_rows(world)["job"].restart == "never"
     assert (await world.wait(job)).outcome == "killed"
+
+
+@simulated
+async def test_kill_of_a_batch_includes_a_job_that_it_has_counted_as_lost(world):
+    a, _ = await world.cluster("a", "b", cells=1)
+    batch = await world.submit(a, "many", IDLE, kind="carried", count=50, parallel=4)
+    await world.until(lambda: {*running(world).values()} == {"a", "b"})
+    await asyncio.sleep(2)
+    world.nats.partition("b")
+    await status_when(batch, lambda status: status.batch.failed)
+    await world.kill(batch)
+    world.nats.heal("b")
+    await asyncio.sleep(30)
+    assert running(world) == {}

@@ -129,11 +129,19 @@ class BatchSubmitter:
                     pass
                 while not self._is_killed(kill.name):  # noqa: ASYNC110
                     await asyncio.sleep(KILL_POLL_S)
+                # A job that the batch has counted as lost would continue if its node returned.
+                while lost := self._unkilled_rows(kill.name):
+                    await asyncio.gather(*(self._kill(row, kill.reason) for row in lost))
+                    await asyncio.sleep(KILL_POLL_S)
         except TimeoutError:
             raise cluster_timeout_error(failure) from None
         except NodeError as error:
             error.message += f": {failure}"
             raise
+
+    def _unkilled_rows(self, batch: str) -> list[JobRow]:
+        rows = (row for row in self._member.reconciler.unsettled.values() if row.batch == batch)
+        return [row for row in rows if row.state != "ended" and row.kill_reason is None]
 
     def _is_killed(self, name: str) -> bool:
         """Returns whether no job of a cancelled batch can start another attempt."""
