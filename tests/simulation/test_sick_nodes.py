@@ -1,6 +1,7 @@
 """A node that is out of space or cannot start jobs steps aside, and returns once it recovers."""
 
 import asyncio
+import errno
 from types import SimpleNamespace
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from maxwell.client import requests
 from maxwell.cluster.node_list_format import node_lines
 from simulation.machine.programs import Script, Sleep, Write
+from simulation.machine.supervisors import ScriptedForkClient
 from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, drained, funded_cluster, join, refused
 from simulation.world import J
@@ -169,6 +171,23 @@ async def test_node_that_cannot_start_jobs_steps_aside_and_returns(world):
     await await_holder(b, home="b")
     async with drained(a):
         assert (await world.wait(await world.submit(a, "job", SHORT, **CARRIED))).node == "b"
+
+
+@pytest.mark.parametrize("is_node_at_fault", [True, False])
+@simulated
+async def test_only_failures_of_the_node_itself_count(world, monkeypatch, is_node_at_fault):
+    def spawn(client, cwd, *rest):
+        if client._node.name != "b":
+            return working(client, cwd, *rest)
+        raise OSError(errno.EIO, "I/O error", None if is_node_at_fault else cwd)
+
+    working = ScriptedForkClient.spawn
+    monkeypatch.setattr(ScriptedForkClient, "spawn", spawn)
+    a, _ = await funded_cluster(world, "ab")
+    terms = {"kind": "carried", "restart": "lost" if is_node_at_fault else "on-failure"}
+    batch = await world.submit(a, "many", Script((Sleep(2),)), count=20, parallel=3, **terms)
+    assert (await world.wait(batch)).batch.succeeded == 20
+    assert list(await problems(a)) == (["b"] if is_node_at_fault else [])
 
 
 @simulated

@@ -185,7 +185,9 @@ class Placement(Subsystem):
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
         if not cells:
-            self._fail_start(entry, "every worker process that could run it has failed")
+            reason = "could not start: every worker process that could run it has failed"
+            status = ExitStatus("lost" if entry.epoch else "trapped", "start_failed", reason)
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         if not (cells := [cell for cell in cells if cell.is_open]):
             return  # A crashed cell is about to be restarted.

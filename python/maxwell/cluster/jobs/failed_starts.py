@@ -6,7 +6,7 @@ import errno
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.core.job_status import process_of
-from maxwell.errors import GuestError, InternalError, MaxwellError, ModuleError
+from maxwell.errors import InternalError, MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
@@ -30,9 +30,8 @@ def may_be_node_error(error: Exception) -> bool:
 
 
 def may_be_node_failure(process: api.Process) -> bool:
-    """Returns whether a process failed to start, other than for its program or its funds."""
-    is_own = process.exit_code in (ModuleError.exit_code, GuestError.exit_code)
-    return process.cause == "start_failed" and process.outcome != "bankrupt" and not is_own
+    """Returns whether a process failed to start, and the engine does not blame the job."""
+    return (process.outcome, process.cause) == ("lost", "start_failed")
 
 
 class FailedStarts:
@@ -45,8 +44,8 @@ class FailedStarts:
     async def follow(self, row: JobRow, reason: str) -> None:
         """Waits for what becomes of a job that has just failed to start."""
         member, health = self._member, self._member.reconciler.health
-        # A VM can fail because of its image, which says nothing about other jobs.
-        if row.vm is not None or self._followed >= FOLLOWED_MAX:
+        # A failure of an image or a card says nothing about other jobs.
+        if row.vm is not None or row.gpus or self._followed >= FOLLOWED_MAX:
             return
         successes = health.successes
         self._followed += 1

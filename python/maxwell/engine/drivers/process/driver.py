@@ -204,7 +204,14 @@ class ProcessDriver(CommandDriver):
         try:
             supervisor = self._start_supervisor(entry)
         except OSError as error:
-            if not self._limits.defer(entry, error.errno, retry):
+            if self._limits.defer(entry, error.errno, retry):
+                return
+            own_paths = (self._directory_of(entry.config), str(entry.config.stdin))
+            if entry.epoch and entry.vm is None and error.filename not in own_paths:
+                # The node is at fault, and a lost cluster job can restart on another.
+                status = ExitStatus("lost", "start_failed", start_failure(error).reason)
+                self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            else:
                 self._fail_start(entry, error)
             return
         self._limits.on_launch(entry)
