@@ -1,6 +1,6 @@
-"""Builds release aac8372 from git history, for the rolling-upgrade test.
+"""Builds earlier releases from git history, for the rolling-upgrade test.
 
-Usage: `PYTHONPATH=tests python -m cluster.old_release`
+Usage: `PYTHONPATH=tests python -m cluster.old_release [COMMIT...]`
 
 The Python and Rust sources are the release's own. The Cargo manifests are the current ones, so that
 the compiled dependencies can be reused.
@@ -13,47 +13,93 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from dataclasses import dataclass
 from pathlib import Path
 
 from support.guests import REPOSITORY
 
-COMMIT = "aac8372"
-DIRECTORY = Path(os.environ.get("MAXWELL_TEST_RELEASE", REPOSITORY / ".cache/maxwell" / COMMIT))
-NATIVE_MODULE = DIRECTORY / "python/maxwell/_native.abi3.so"
-REMOVED_DEPENDENCY = "biscuit-python==0.4.0"
+ROOT = Path(os.environ.get("MAXWELL_TEST_RELEASES", REPOSITORY / ".cache/maxwell"))
+MANIFESTS = ("Cargo.toml", "Cargo.lock", "crates/python/Cargo.toml", "crates/kernel/Cargo.toml")
+UNOPTIMISED = "[profile.release.package]\n" + "".join(
+    f"maxwell-{crate} = {{ opt-level = 0, debug = false }}\n"
+    for crate in ("gateway", "kernel", "market", "proofs", "python", "supervisor", "vm-agent")
+)
 
 
-def build() -> None:
-    DIRECTORY.mkdir(parents=True, exist_ok=True)
-    parts = ("python", "crates", "docs", "examples", "guests")
-    archive = subprocess.check_output(["git", "archive", COMMIT, *parts], cwd=REPOSITORY)
-    subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=DIRECTORY, check=True)
+@dataclass(frozen=True)
+class Release:
+    """An earlier release.
+
+    Attributes:
+        commit: the commit that was released.
+        version: the version that its nodes report.
+        build_scripts: its scripts in `tools` that compile the executables that the test needs.
+        removed_dependencies: the Python packages that it needs and the current release does not.
+    """
+
+    commit: str
+    version: str
+    build_scripts: tuple[str, ...] = ()
+    removed_dependencies: tuple[str, ...] = ()
+
+    @property
+    def directory(self) -> Path:
+        return ROOT / self.commit
+
+    @property
+    def native_module(self) -> Path:
+        """The last file that a build writes."""
+        return self.directory / "python/maxwell/_native.abi3.so"
+
+    @property
+    def environ(self) -> dict[str, str]:
+        """The variables with which `python -m maxwell` runs this release."""
+        return {"PYTHONPATH": str(self.directory / "python")}
+
+
+AAC8372 = Release("aac8372", "0.1.0", removed_dependencies=("biscuit-python==0.4.0",))
+R4F4F232 = Release("4f4f232", "0.2.0", build_scripts=("build_supervisor.py", "build_agent.py"))
+RELEASES = {release.commit: release for release in (AAC8372, R4F4F232)}
+
+
+def extract(release: Release) -> None:
+    directory = release.directory
+    (directory / ".cargo").mkdir(parents=True, exist_ok=True)
+    (directory / ".cargo/config.toml").write_text(UNOPTIMISED)
+    parts = ("python", "crates", "docs", "examples", "guests", "tools")
+    archive = subprocess.check_output(["git", "archive", release.commit, *parts], cwd=REPOSITORY)
+    subprocess.run(["tar", "--extract", "--touch"], input=archive, cwd=directory, check=True)
+    for name in MANIFESTS:
+        shutil.copy(REPOSITORY / name, directory / name)
+    # The manifests also name crates that were added later. The release does not call them.
+    for crate in (REPOSITORY / "crates").iterdir():
+        if not (directory / "crates" / crate.name).exists():
+            shutil.copytree(crate, directory / "crates" / crate.name)
+
+
+def build(release: Release) -> None:
+    extract(release)
+    directory = release.directory
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade"]
-    subprocess.run([*install, "--target", DIRECTORY / "python", REMOVED_DEPENDENCY], check=True)
-    for name in (
-        "Cargo.toml",
-        "Cargo.lock",
-        "crates/python/Cargo.toml",
-        "crates/kernel/Cargo.toml",
-    ):
-        text = (REPOSITORY / name).read_text()
-        (DIRECTORY / name).write_text(text.replace(', "crates/supervisor"', ""))
+    for package in release.removed_dependencies:
+        subprocess.run([*install, "--target", directory / "python", package], check=True)
     shared = Path(os.environ.get("CARGO_TARGET_DIR", Path.home() / ".cache/maxwell/target"))
     with tempfile.TemporaryDirectory() as target:
         # A build in the shared directory would replace the current release's artifacts.
         subprocess.run(["cp", "--archive", shared / "release", target], check=True)
-        unoptimised = [
-            f"--config=profile.release.package.maxwell-{crate}.opt-level=0"
-            for crate in ("kernel", "market", "proofs", "python")
-        ]
+        environ = {**os.environ, "CARGO_TARGET_DIR": target}
+        for script in release.build_scripts:
+            subprocess.run([sys.executable, directory / "tools" / script], env=environ, check=True)
         subprocess.run(
-            ["cargo", "build", "--release", "--target-dir", target, *unoptimised],
-            cwd=DIRECTORY / "crates/python",
-            env={**os.environ, "PYO3_PYTHON": sys.executable, "PYO3_BUILD_EXTENSION_MODULE": "1"},
+            ["cargo", "build", "--release"],
+            cwd=directory / "crates/python",
+            env={**environ, "PYO3_PYTHON": sys.executable, "PYO3_BUILD_EXTENSION_MODULE": "1"},
             check=True,
         )
-        shutil.copy(Path(target, "release/lib_native.so"), NATIVE_MODULE)
+        shutil.copy(Path(target, "release/lib_native.so"), release.native_module)
 
 
-if __name__ == "__main__" and not NATIVE_MODULE.exists():
-    build()
+if __name__ == "__main__":
+    for commit in sys.argv[1:] or RELEASES:
+        if not RELEASES[commit].native_module.exists():
+            build(RELEASES[commit])

@@ -1,7 +1,7 @@
-"""A running cluster of release aac8372 is upgraded one node at a time, and then loses a node.
+"""A running cluster of an old release is upgraded one node at a time, and then loses a node.
 
-`cluster.old_release` builds the release. Each job appends to a journal outside its directory, which
-shows how often it ran.
+`cluster.old_release` builds the releases. Each job appends to a journal outside its directory,
+which shows how often it ran.
 """
 
 import re
@@ -12,8 +12,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster import old_release
-from cluster.nodes import Member, set_draining
+from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
+from cluster.nodes import Member, placing_on, set_draining
+from cluster.old_release import AAC8372, R4F4F232
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -21,12 +22,9 @@ from maxwell.errors import GrantError, MaxwellError
 from maxwell.version import __version__
 from support.guests import REPOSITORY
 from support.program import await_true, maxwell
+from support.provider import serving
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(1_200),
-    pytest.mark.skipif(not old_release.NATIVE_MODULE.exists(), reason="aac8372 is not built"),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
 NAMES = ("a", "b", "c")
 STEP = 10
 COUNT = 5 * STEP
@@ -35,6 +33,8 @@ JOB = """echo $MAXWELL_INDEX >> "$0/starts"
 until [ $MAXWELL_INDEX -le "$(cat "$0/limit")" ]; do sleep 0.5; done
 echo $MAXWELL_INDEX >> "$0/exits"; echo done > result-$MAXWELL_INDEX"""
 SERVICE = 'exec 9> "$0/lock"; flock -n 9 || touch "$0/overlap"; exec sleep 3600'
+VM = """token=$(cat /proc/sys/kernel/random/uuid); echo $token
+until [ -e go ]; do sleep 0.2; done; echo $token > result"""
 # The upgraded nodes start with the same command line.
 OLD_FLAGS = {"--name": "--as", "--no-web-ui": "--no-page"}
 
@@ -48,28 +48,26 @@ def permissions(checkout):
     return f"{publish}\nauthorization {{ users: [\n{users}\n] }}"
 
 
-def numbers(path):
-    return Counter(map(int, path.read_text().split())) if path.exists() else Counter()
-
-
 class Deployment:
-    """Three nodes that start on the old release."""
+    """Three nodes that start on an old release, with `options` and the variables in `environ`."""
 
-    def __init__(self, root, stack):
+    def __init__(self, root, stack, release, options=(), environ=None):
         self.root, self.stack, self.nodes = root, stack, {}
+        self.release, self.options, self.environ = release, options, environ or {}
         self.nats = stack.enter_context(
-            LocalServer(root / "nats", settings=permissions(old_release.DIRECTORY))
+            LocalServer(root / "nats", settings=permissions(release.directory))
         )
         self.limit = 0
         for name in NAMES:
             self.start(name, is_old=True)
-        self.await_versions(dict.fromkeys(NAMES, "0.1.0"))
+        self.await_versions(dict.fromkeys(NAMES, release.version))
 
     def start(self, name, *, is_old):
         url = self.nats.url.replace("//", f"//{name}:secret@")
-        prefix = ("env", f"PYTHONPATH={old_release.DIRECTORY / 'python'}") if is_old else ()
-        node = self.nodes[name] = Member(self.root / name, url, inside=prefix)
-        node._argv = [OLD_FLAGS.get(word, word) for word in node._argv]
+        inside = prefix(self.environ | (self.release.environ if is_old else {}))
+        node = self.nodes[name] = Member(self.root / name, url, *self.options, inside=inside)
+        if self.release is AAC8372:
+            node._argv = [OLD_FLAGS.get(word, word) for word in node._argv]
         node.start()
         self.stack.callback(node.stop)
         node.await_joined()
@@ -84,7 +82,7 @@ class Deployment:
     def update_permissions(self):
         """Reloads the server with the current manual's permissions, which allow the work queue."""
         config = self.root / "nats/nats.conf"
-        old, new = map(permissions, (old_release.DIRECTORY, REPOSITORY))
+        old, new = map(permissions, (self.release.directory, REPOSITORY))
         config.write_text(config.read_text().replace(old, new))
         self.nats.signal(signal.SIGHUP)
         log = config.with_suffix(".log")
@@ -98,25 +96,38 @@ class Deployment:
             f"{self.limit} jobs are done", lambda: len(numbers(self.root / "exits")) == self.limit
         )
 
-    def upgrade(self, name):
-        """Follows the manual: drains the node, waits for its jobs and restarts it."""
+    def upgrade(self, name, advance, pinned=()):
+        """Follows the manual: drains the node, waits for its jobs and restarts it.
+
+        `advance` lets the node's jobs finish, except those named in `pinned`.
+        """
         node = self.nodes[name]
         set_draining(list(self.nodes.values()), name, on=True)
-        self.advance()
+        advance()
         await_true(
             f"{name} has no jobs",
-            lambda: not any(p.node == name and not p.batch for p in node.client.processes()),
+            lambda: all(
+                p.node != name or p.batch or p.name in pinned for p in node.client.processes()
+            ),
         )
         node.stop()
         self.start(name, is_old=False)
         self.await_versions({name: __version__})
         set_draining(list(self.nodes.values()), name, on=False)
 
+    def destroy(self, name):
+        """Kills a node, deletes its state, and waits until a peer has its accounts."""
+        node = self.nodes.pop(name)
+        node.signal_all(signal.SIGKILL)
+        node.kill()
+        shutil.rmtree(node.state)
+        await_true(
+            f"{name} is taken over",
+            lambda: all(peer.nodes()[name].accounts_on for peer in self.nodes.values()),
+        )
 
-def account(node, name):
-    return next(a for a in node.client.accounts() if a.name.partition("@")[0] == name)
 
-
+@needs(AAC8372)
 @pytest.mark.parametrize(
     ("order", "updates_permissions"),
     [("abc", False), ("cba", False), ("bac", True)],
@@ -126,7 +137,7 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
     for name in ("batch", "service"):
         (tmp_path / name).mkdir()
     with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack)
+        deployment = Deployment(tmp_path, stack, AAC8372)
         nodes = deployment.nodes
         home = nodes["a"].client
         home.open_account("lab", funds="30 kJ")
@@ -153,14 +164,14 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
             deployment.update_permissions()
 
         for name in order:
-            deployment.upgrade(name)
+            deployment.upgrade(name, deployment.advance)
             assert account(nodes[name], "savings").balance_credits == 7_000_000
             assert kept.grant.id in [grant.id for grant in nodes[name].client.grants()]
             assert nodes[name].client.process("earlier").info().outcome == "finished"
             assert nodes[name].client.process("service").info().outcome is None
 
         deployment.advance()
-        a, b, c = (nodes[name] for name in NAMES)
+        b, c = nodes["b"], nodes["c"]
         assert b.client.process("batch").wait().batch.succeeded == COUNT
         once = Counter(range(1, COUNT + 1))
         assert numbers(tmp_path / "starts") == numbers(tmp_path / "exits") == once
@@ -168,10 +179,7 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
             f"result-{i}" for i in once
         }
 
-        a.signal_all(signal.SIGKILL)
-        a.kill()
-        shutil.rmtree(a.state)
-        await_true("a is taken over", lambda: all(n.nodes()["a"].accounts_on for n in (b, c)))
+        deployment.destroy("a")
         assert account(c, "savings").balance_credits == 7_000_000
         job = c.client.submit("samples:hello.wasm", account="lab", funds="1 J")
         assert job.wait().outcome == "finished"
@@ -189,9 +197,10 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
         assert audit.code == 0, audit.err
 
 
+@needs(AAC8372)
 def test_older_node_is_named_when_it_cannot_enter_or_pause_a_job(tmp_path):
     with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack)
+        deployment = Deployment(tmp_path, stack, AAC8372)
         deployment.nodes["b"].stop()
         deployment.start("b", is_old=False)
         deployment.await_versions({"b": __version__})
@@ -203,3 +212,99 @@ def test_older_node_is_named_when_it_cannot_enter_or_pause_a_job(tmp_path):
         with pytest.raises(MaxwellError) as raised:
             direct.exec("true")
         assert "older version" in raised.value.hint
+
+
+def suspend_vm(node, name, directory, **terms):
+    """Starts and pauses a VM, and returns a token that it has only in its memory."""
+    directory.mkdir()
+    job = node.client.submit(["sh", "-c", VM], name=name, cwd=directory, vm=True, **terms)
+    await_true(f"{name} has booted", lambda: list(job.logs(follow=False)))
+    job.pause()
+    await_true(f"{name} is on disk", lambda: job.info().checkpoint_bytes)
+    (token,) = job.logs(follow=False)
+    return token
+
+
+def check_vm_resumes(node, name, directory, token):
+    job = node.client.process(name)
+    await_true(f"{name} is still paused", lambda: job.info().paused_by_user)
+    job.resume()
+    job.write_file("go", "")
+    status = job.wait()
+    assert (status.outcome, status.exit_code, status.restarts) == ("finished", 0, 0), job.why()
+    assert (directory / "result").read_text().split() == token.split()
+
+
+@needs(R4F4F232)
+@pytest.mark.usefixtures("vm_environment")
+@pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
+def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
+    with serving() as provider, ExitStack() as stack:
+        environ = provider.environ("openai")
+        deployment = Deployment(tmp_path, stack, R4F4F232, DEFAULT_OPTIONS, environ)
+        nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
+        home = nodes["a"].client
+        home.open_account("lab", share="30 %")
+        home.open_account("team", share="30 %", spend_max="0.205 USD/day")
+        await_true("lab has income", lambda: account(nodes["a"], "lab").balance_credits > 10**7)
+        grant = home.make_grant(NewGrant(energy="10 J", account="lab"))
+        (tmp_path / "data").mkdir()
+        vms = {"moving": {}, "pinned": {"dirs": [f"{tmp_path / 'data'}:/data"]}}
+        tokens = {vm: suspend_vm(nodes["a"], vm, tmp_path / vm, **vms[vm]) for vm in vms}
+        agents.submit(nodes["a"], "service", "lab", is_service=True, restart="always")
+        agents.submit(nodes["a"], "batch", "lab", count=5 * 4, parallel=3)
+
+        def advance():
+            agents.advance("service", 1)
+            agents.advance("batch", 4)
+
+        advance()
+        for number, name in enumerate(order):
+            limited = agents.submit(nodes["a"], f"limited-{number}", "team")
+            agents.advance(limited.name, 1)
+            assert (limited.wait().outcome, limited.info().node) == ("finished", "a")
+            assert "has a daily limit" in " ".join(limited.info().warnings)
+            deployment.upgrade(name, advance, pinned=["pinned"])
+            assert account(nodes[name], "team").spent_today_microusd == agents.invoice["team"]
+            assert grant.grant.id in [one.id for one in nodes[name].client.grants()]
+            assert nodes[name].client.process("service").info().outcome is None
+        advance()
+        a, b, c = (nodes[name] for name in NAMES)
+        assert b.client.process("batch").wait().batch.succeeded == 20
+        assert agents.starts("batch") == Counter(range(1, 21))
+        assert len(list(agents.directory("batch").iterdir())) == 20
+        for vm, token in tokens.items():
+            check_vm_resumes(a, vm, tmp_path / vm, token)
+
+        # No limit pins a job any more.
+        for name, host, payer, terms in (
+            ("daily", b, "team", {}),
+            ("total", c, "lab", {"total_spend_max": "1 USD"}),
+        ):
+            with placing_on(host, [a, b, c]):
+                batch = agents.submit(a, name, payer, count=4, parallel=4, **terms)
+                agents.advance(name, 4)
+                assert batch.wait().batch.succeeded == 4
+            ended = a.client.processes(ended=True)
+            assert {p.node for p in ended if p.name.startswith(name) and not p.batch} == {host.name}
+        # The service's record is the old release's, so its calls are billed when an attempt ends.
+        service = c.client.process("service")
+        with placing_on(a, [a, b, c]):
+            await_true("the service is at home", lambda: service.info().node == "a")
+        agents.await_reported(b)
+
+        survivor = agents.submit(b, "survivor", "team", count=16, parallel=3, restart="lost")
+        await_true("the batch runs", lambda: len(agents.starts("survivor")) == 3)
+        deployment.destroy("a")
+        agents.advance("service", 1)
+        service.kill()
+        agents.release("survivor", 16)
+        assert survivor.wait().batch.succeeded == len(agents.calls("survivor")) < 16
+        assert 180_000 <= agents.invoice["team"] <= 205_000
+        assert set(agents.calls("service").values()) == {1}
+        agents.await_reported(c)
+        with connect_sync(c.state, grant=grant.token) as tenant:
+            assert tenant.submit("samples:hello.wasm", funds="1 J").wait().outcome == "finished"
+    for node in (b, c):
+        audit = maxwell("audit", str(node.state), cwd=tmp_path)
+        assert audit.code == 0, audit.err
