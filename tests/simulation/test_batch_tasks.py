@@ -82,7 +82,6 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
     row = stored_rows(world)["j-1"]
     assert "second" not in row.work
     assert row.schema == PAYER_SCHEMA, "an older node would not report a rejected key"
-    assert b"second" not in world.replicas()
     found = await results(batch, b)
     assert [(one.cost_microusd, one.attempts) for one in found] == [(CENT, 1)] * 2
     assert all(one.energy_uj > CALL.price.energy_uj for one in found)
@@ -163,7 +162,7 @@ async def test_total_limits_tasks_on_another_node_across_a_retry(world):
 
 @pytest.mark.parametrize("fault", ["restart", "crash", "pause"])
 @simulated
-async def test_batch_waits_for_its_home(world, fault):
+async def test_batch_continues_without_its_home(world, fault):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(job_watch, "FINISHED_JOBS_MAX", 0)
         a, b = await funded_cluster(world, "ab")
@@ -175,13 +174,8 @@ async def test_batch_waits_for_its_home(world, fault):
         a.pause() if fault == "pause" else a.crash()
         if fault != "restart":
             await await_holder(b)
-            await asyncio.sleep(30)
-            status = await world.status(batch, b)
-            assert (status.cause, status.batch.failed, len(batch.members)) == ("node_lost", 0, 4)
-            with refused("MX2031", "on node a, which is down"):
-                await b.client.tasks("j")
-            with refused("MX2031", "on node a, which is down"):
-                await b.client.ask(requests.retry_submission("j"))
+            assert (await world.wait(batch, b)).batch.failed_indexes == (4,)
+            assert_true_costs(batch, await results(batch, b))
         a.resume()
         await join(a)
         await await_holder(a, b)
@@ -206,7 +200,7 @@ async def test_takeover_reports_a_running_pinned_batch_as_lost(world):
 
 
 @simulated
-async def test_no_table_is_invented_for_jobs_that_an_adopter_counted(world):
+async def test_table_has_the_jobs_that_an_adopter_counted(world):
     a, b = await funded_cluster(world, "ab")
     await drain(a)
     batch = await world.submit(a, "j", Script((Sleep(10),)), count=12, parallel=1, funds="1 J")
@@ -217,8 +211,7 @@ async def test_no_table_is_invented_for_jobs_that_an_adopter_counted(world):
     await join(a)
     await await_holder(a, b)
     assert (await world.wait(batch)).batch.succeeded == 12
-    with refused("MX2002", "does not have the results"):
-        await a.client.tasks("j")
+    assert [one.outcome for one in await results(batch, a)] == ["succeeded"] * 12
 
 
 @pytest.mark.parametrize("restart", ["never", "lost"])
@@ -241,27 +234,30 @@ async def test_total_and_results_survive_a_crash_during_calls(world, restart):
 
 @pytest.mark.parametrize("fault", ["pause", "crash", "destroy"])
 @simulated
-async def test_task_has_no_result_while_its_node_is_down(world, fault):
+async def test_retry_waits_for_the_outcome_of_a_task_whose_node_is_down(world, fault):
     a, b = await funded_cluster(world, "ab")
     await drain(a)
     batch = await world.send(define(world, a, Script((Sleep(3),)), 3, parallel=1))
     await world.until(lambda: "j-2" in running(world))
     await drain(a, on=False)
     getattr(b, fault)()
-    status = await status_when(batch, lambda status: status.reason)
-    assert "j-2 is waiting for node b, which is down" in status.reason
-    assert [one.outcome for one in await results(batch, a)] == ["succeeded", "active", "queued"]
+    assert (await world.wait(batch)).batch.failures == {"node_lost": 1}
+    with refused("MX2031", "until the outcome of 1 task is known"):
+        await a.client.ask(requests.retry_submission("j"))
     b.resume()
     await (a.client.remove(b) if fault == "destroy" else join(b))
+    if fault == "pause":
+        status = await status_when(batch, lambda status: status.exit_code == 0)
+        assert (status.batch.succeeded, status.batch.failed_indexes) == (3, ())
     failures = (await world.wait(batch)).batch.failures
     assert failures == ({} if fault == "pause" else {"node_lost": 1})
     if failures:
         assert (await retry(batch, a)).batch.succeeded == 3
 
 
-@pytest.mark.parametrize("then", ["return", "remove", "kill"])
+@pytest.mark.parametrize("then", ["return", "remove"])
 @simulated
-async def test_task_has_no_result_until_its_files_are_delivered(world, then):
+async def test_task_succeeds_only_once_its_files_are_delivered(world, then):
     a, b = await funded_cluster(world, "ab")
     await open_unaudited(a, "lab", "1 kJ")
     await drain(b)
@@ -269,9 +265,9 @@ async def test_task_has_no_result_until_its_files_are_delivered(world, then):
     await world.send(batch, via=b)
     await world.until(lambda: running(world))
     b.crash()
-    assert "waiting for node b" in (await status_when(batch, lambda status: status.reason)).reason
-    await {"return": join, "remove": a.client.remove, "kill": lambda _: world.kill(batch)}[then](b)
-    await world.wait(batch)
+    assert (await world.wait(batch)).batch.failures == {"results_missing": 1}
+    await (join if then == "return" else a.client.remove)(b)
+    await asyncio.sleep(20)
     (result,) = await results(batch, a)
     assert result.cause == ("" if then == "return" else "results_missing")
     batch.is_over = True  # The invariants count a job whose results are missing as a success.
@@ -290,7 +286,7 @@ async def test_plain_batch_counts_a_job_on_a_lost_node_with_its_cause(world):
 @simulated
 async def test_replica_has_no_cause_that_release_0_2_would_reject(world):
     a, _ = await funded_cluster(world, "ab")
-    batch = define(world, a, IDLE, 3, failures_max=1)
+    batch = define(world, a, IDLE, 3, failures_max=1, kind="command")
     batch.scripts = {2: FAIL}
     await status_when(await world.send(batch), lambda status: status.batch.cancelled)
     await asyncio.sleep(2)

@@ -58,7 +58,6 @@ def join(
         engine,
         member.now_ms,
         member.wake,
-        is_needed=lambda: any(row.awaits_home for row in member.files.batch_templates),
     )
     local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)

@@ -262,6 +262,11 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
             texts["cost_source"] = labelled_cost(texts["cost_source"], earlier)
         return msgspec.structs.replace(self, **sums, **texts)
 
+    def negated(self) -> ModelBill:
+        """Returns the bill that takes this one out of a sum."""
+        sums = {name: -getattr(self, name) for name in _SUMMED}
+        return msgspec.structs.replace(ModelBill(provider=self.provider, model=self.model), **sums)
+
 
 _TEXTS: Final = ("energy_source", "cost_source", "refusal", "delayed_by", "error", "blocker")
 _SUMMED: Final = tuple(

@@ -200,8 +200,7 @@ class JobWatch:
             is_removed = owner in nodes and nodes[owner].is_removed
             if is_removed:  # Unless it has no replica, a node is about to take its batches over.
                 is_removed = now_ms - self._changed_ms >= TAKEOVER_MS
-            counter = owner if row.awaits_home else ring.holder_of(owner)
-            is_held = counter == self._members.name or is_removed
+            is_held = ring.holder_of(owner) == self._members.name or is_removed
             is_kept = row.id in kept_ids or name in kept_names
             if is_held and not is_kept and now_ms - seen.at_ms >= FINISHED_MS_MIN:
                 excess.append((name, seen.revision))

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import (
-    PAYER_SCHEMA,
     QUEUE_SCHEMA,
     ROW_BYTES_MAX,
     SCHEMA_VERSION,
@@ -30,7 +29,7 @@ _OVERHEAD_BYTES: Final = 1_024
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason", "batch", "memory_bytes", "is_urgent", "is_paced", "awaits_home",
+    "reason", "batch", "memory_bytes", "is_urgent", "is_paced",
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
@@ -59,7 +58,6 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
-    versions += [PAYER_SCHEMA] if row.awaits_home and "command" in process else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

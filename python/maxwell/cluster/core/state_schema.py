@@ -297,8 +297,6 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
-    awaits_home: bool = False
-    """Whether only `home` can count the job for its batch, so that an adopter keeps the row."""
     has_daily_limit: bool = False
     """Whether its account had a daily limit when the row was created."""
     kill_reason: str | None = None

@@ -42,17 +42,10 @@ class Batch:
     """Makes the jobs get their funds in order."""
     is_underfunded: bool = False
     """Whether a job waits for the account to reserve its funds."""
-    stranded: dict[int, str] = field(default_factory=dict[int, str])
-    """The `awaited_node` of each task that has one, by index."""
 
     @property
     def wait_reason(self) -> str:
-        """Describes what the batch waits for, if that is a node or funds."""
-        for index, node in self.stranded.items():
-            return (
-                f"job {self.jobs[index].name} is waiting for node {node}, which is down; start "
-                f"that node, or run `maxwell node rm {node}`"
-            )
+        """Describes the batch's wait for funds, if there is one."""
         return funding_wait(self.template) if self.is_underfunded else ""
 
     @property

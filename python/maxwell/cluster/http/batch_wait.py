@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api import models as api
+from maxwell.client.requests import process_path
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
+from maxwell.config.batches import member_name
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse
 from maxwell.errors import MaxwellError
 
@@ -26,10 +29,10 @@ RETRIES_MAX: Final = 60
 
 
 async def wait_through_takeover(
-    member: Member, wait: Callable[[], Awaitable[Response]]
+    member: Member, name: str, wait: Callable[[], Awaitable[Response]]
 ) -> Response:
     """Returns the response of `wait`, which is repeated if it loses an unfinished batch."""
-    first = await wait()
+    first = await _first_response(member, name, wait)
     if not isinstance(first, ClosingStreamingResponse):
         return first
     reading = asyncio.create_task(_read(first))
@@ -42,13 +45,50 @@ async def wait_through_takeover(
             with suppress(MaxwellError):  # No node has the batch yet.
                 found = await _read(await wait())
                 if found and _identity(found) == _identity(body):
-                    body = found
+                    body, retries = found, 0
         yield body
 
     def release() -> None:
         reading.cancel()
 
     return ClosingStreamingResponse(final_status(), JSON_TYPE, release)
+
+
+async def _first_response(
+    member: Member, name: str, wait: Callable[[], Awaitable[Response]]
+) -> Response:
+    """Repeats `wait` while it does not find a name that may be a batch between two nodes."""
+    for _ in range(RETRIES_MAX):
+        try:
+            return await wait()
+        except MaxwellError:
+            if not (member.reconciler.is_upgraded and await _may_be_moving(member, name)):
+                break
+        await asyncio.sleep(RETRY_S)
+    return await wait()  # It may have arrived during the check.
+
+
+async def _may_be_moving(member: Member, name: str) -> bool:
+    """Returns whether some node's accounts, which may have a batch `name`, are out of reach."""
+    reconciler = member.reconciler
+    for node in reconciler.nodes.values():
+        holder = reconciler.nodes.get(reconciler.holder_of(node.name))
+        if holder is not None and not (holder.is_up or holder.is_removed):
+            return True
+    # A node that has just failed still seems to be up, and one that has returned is not ready.
+    row = await member.find_job(member_name(name, 1))
+    if row is not None and row.batch == name:
+        return True
+    peers = (node for node in reconciler.nodes.values() if node.is_up and node.name != member.name)
+    return not all(await asyncio.gather(*(_responds(member, node.name, name) for node in peers)))
+
+
+async def _responds(member: Member, node: str, name: str) -> bool:
+    try:
+        await member.relay.request(node, "GET", process_path(name), timeout_s=PEER_TIMEOUT_S)
+    except MaxwellError as error:
+        return error.code == "MX2002"
+    return True
 
 
 def _is_interrupted(body: bytes) -> bool:

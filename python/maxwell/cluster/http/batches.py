@@ -4,9 +4,6 @@ The engine stores each batch as a template and a cursor. An index gets a row onl
 batch's rows are waiting, so a queued job costs nothing. The index is committed before its row is
 created, and the row is kept until its exit is committed. After a restart or takeover, the submitter
 therefore finds the existing row, and neither runs nor counts the job twice.
-
-A task list and its results are not replicated. If its home goes down, such a batch therefore gets
-no further rows, and the home counts the existing ones when it returns.
 """
 
 from __future__ import annotations
@@ -18,18 +15,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import (
-    awaited_node,
-    is_delivering,
-    process_of,
-    with_cost,
-    with_delivery,
-)
 from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.batch_corrections import (
+    BatchCorrections,
+    counted_status,
+    is_provisional,
+    is_settled,
+)
 from maxwell.cluster.http.batch_jobs import Batch, BatchJob
 from maxwell.cluster.http.batch_window import BatchWindow
 from maxwell.cluster.http.job_registration import cluster_timeout_error
-from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.cluster.http.row_updates import local_only_text
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
@@ -62,6 +57,7 @@ KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
 KILL_TIMEOUT_S: Final = 20.0
 KILL_POLL_S: Final = 0.02
+CORRECTION_TIMEOUT_S: Final = 20.0
 SHARES_AHEAD_MAX: Final = 2_000
 """The number of attempts that all batches together may reserve ahead."""
 FUNDS_RETRIES_PER_S: Final = 50
@@ -90,6 +86,7 @@ class BatchSubmitter:
         self._batches: dict[int, Batch] = {}
         self._jobs: dict[str, BatchJob] = {}
         self._exits: dict[BatchJob, BatchJobExit] = {}
+        self._corrections = BatchCorrections(member, locator.is_up)
         self._window = BatchWindow(member.reconciler.capacity.pacing)
         self._epoch = 0
         self._polled_ms = 0
@@ -100,9 +97,10 @@ class BatchSubmitter:
         member.retained_ids = self
 
     def __contains__(self, job_id: object) -> bool:
-        """Returns whether a batch may still have to count a job."""
+        """Returns whether a batch may still have to count a job, or correct its result."""
         homes = (self._member.name, *self._member.reconciler.metrics.adopted)
-        return job_id in self._jobs or not self._homes.issuperset(homes)
+        is_followed = job_id in self._jobs or job_id in self._corrections.jobs
+        return is_followed or not self._homes.issuperset(homes)
 
     async def submit(self, request: messages.Submit, template: JobRow) -> list[str]:
         """Stores a batch in the engine and returns its name."""
@@ -112,6 +110,13 @@ class BatchSubmitter:
         finally:
             self._needs_sync = True
             self._wakeup.set()
+
+    async def await_corrections(self, name: str) -> None:
+        """Waits for the final results that a node's return or removal is about to give a batch."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CORRECTION_TIMEOUT_S):
+                while self._corrections.is_imminent(name):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_INTERVAL_S)
 
     async def confirm_kill(self, kill: messages.Kill) -> None:
         """Waits until the cluster has stored the kill of a batch, and of each of its jobs.
@@ -185,19 +190,27 @@ class BatchSubmitter:
             member.billing.shares.keep_only(self._homes)
             for batch in [b for b in self._batches.values() if b.template.home not in homes]:
                 self._drop(batch)
-        if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000 and self._batches:
-            self._poll()
+        if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000:
+            self._polled_ms = member.now_ms()
+            if not is_full:
+                await self._corrections.poll()
+            if self._batches:
+                self._poll()
         exits, wanted = dict(self._exits), {} if is_full else self._window.take_turns()
-        if not (homes and (is_full or exits or wanted or self._needs_sync)):
+        corrections = [] if is_full else list(self._corrections.due.values())
+        if not (homes and (is_full or exits or wanted or corrections or self._needs_sync)):
             return
         self._needs_sync = False
         await self._refund(list(exits))
         waits = {n: text for n, b in self._batches.items() if (text := b.wait_reason)}
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
-        request = SyncBatches(list(exits.values()), wanted, is_full, waits, held)
+        request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
         response = await self._engine.request(request, ClusterBatches)
         for job in exits:
             self._forget(job)
+        self._corrections.forget(corrections)
+        held_jobs = (job for job in response.provisional if (job.home or member.name) in homes)
+        self._corrections.follow(held_jobs, is_full=is_full)
         known = set(self._batches)
         for state in response.batches:
             if (state.home or member.name) in homes:
@@ -217,7 +230,7 @@ class BatchSubmitter:
 
     def _poll(self) -> None:
         """Looks for the changes that no row update announces."""
-        self._polled_ms, self._needs_sync = self._member.now_ms(), True
+        self._needs_sync = True
         self._resize_window()
         for job in self._jobs.values():
             self._check(job)
@@ -266,7 +279,6 @@ class BatchSubmitter:
             job.task.cancel()
         del job.batch.jobs[job.index]
         job.batch.waiting.discard(job.index)
-        job.batch.stranded.pop(job.index, None)
         self._exits.pop(job, None)
         if self._jobs.get(job.id) is job:  # A batch that is adopted again has a new number.
             del self._jobs[job.id]
@@ -282,6 +294,8 @@ class BatchSubmitter:
         row = self._member.jobs.get(name)
         if row is not None and (job := self._jobs.get(row.id)) is not None:
             self._check(job)
+        elif row is not None and self._corrections.check(row):
+            self._wakeup.set()
 
     def _check(self, job: BatchJob) -> None:
         """Acts on the current state of a job's row."""
@@ -300,15 +314,10 @@ class BatchSubmitter:
             if batch.state.startable:
                 self._window.request(batch)
             self._wakeup.set()
-        batch.stranded.pop(job.index, None)
-        # A retry must know whether a task has succeeded.
-        is_awaited = row.awaits_home and batch.kill_reason is None
-        if is_awaited and (node := awaited_node(row, self._locator.is_up)):
-            batch.stranded[job.index] = node
-        elif self._is_over(row):
-            status = with_delivery(process_of(row, self._member.clock), row, self._locator.is_up)
-            status = status if row.state == "ended" else with_node_down(status)
-            self._exit(job, with_cost(status, row.previous_cost))
+        is_up = self._locator.is_up
+        if is_settled(row, is_up) or (row.restart == "never" and self._locator.is_lost(row)):
+            status = counted_status(self._member, row, is_up)
+            self._exit(job, status, may_change=is_provisional(row, is_up))
         elif (
             batch.kill_reason is not None
             and job.task is None
@@ -330,10 +339,12 @@ class BatchSubmitter:
         status: api.Process | None = None,
         cancellation: Cancellation | None = None,
         problem: str = "",
+        *,
+        may_change: bool = False,
     ) -> None:
         state = job.batch.state
         result = BatchJobExit(state.name, state.number, job.index, status, cancellation, problem)
-        self._exits.setdefault(job, result)
+        self._exits.setdefault(job, replace(result, provisional_id=job.id if may_change else ""))
         job.batch.waiting.discard(job.index)
         self._window.request(job.batch)  # The same transaction can refill the slot.
         self._wakeup.set()
@@ -341,15 +352,6 @@ class BatchSubmitter:
     async def _kill(self, row: JobRow, reason: str) -> None:
         with suppress(MaxwellError):  # The job has just exited, or its node is unreachable.
             await self._killer.kill(self._member.reconciler.with_local_state(row), reason)
-
-    def _is_over(self, row: JobRow) -> bool:
-        """Returns whether a job has delivered its results and bills, or is lost for good."""
-        is_up = self._locator.is_up
-        if row.state != "ended":
-            return row.restart == "never" and self._locator.is_lost(row)
-        if any(attempt.used or is_up(attempt.node) for attempt in row.lives):
-            return False
-        return not is_delivering(row, is_up)
 
     def _stored(self, job: BatchJob) -> JobRow | None:
         row = self._member.jobs.get(job.name)

@@ -6,7 +6,7 @@ models, so they may run anywhere.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.errors import ConfigError, NodeError
@@ -14,8 +14,6 @@ from maxwell.errors import ConfigError, NodeError
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
-
-BATCH_TOTAL: Final = "the batch has --total-spend-max"
 
 
 def portable_commands(member: Member, home: str) -> list[JobRow]:

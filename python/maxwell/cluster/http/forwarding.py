@@ -151,6 +151,10 @@ class HomeForwarder:
         process = submission.process or {}
         name = str(process.get("name", ""))
         home = await self._home_of(name) if name else self._member.name
+        carrier = self._member.reconciler.nodes.get(submission.carry_node)
+        if submission.carry_node and (carrier is None or carrier.is_removed):
+            # The directory is gone, so the client's own node carries what it has at that path.
+            submission = replace(submission, carry_node=self._member.name)
         if (node := submission.carry_node or home) != self._member.name:
             what = f"the directory of {name!r}" if submission.carry_node else repr(name)
             body = encode(_ForwardedSubmission(submission, None, submission.has_default_parallel))

@@ -42,6 +42,7 @@ from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, e
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc.batch_messages import GetRetrySubmission
 from maxwell.daemon.rpc.ledger_messages import Ledgers, ListHoldings
 from maxwell.errors import NodeError
 
@@ -157,6 +158,19 @@ class LocalHandlers(Handlers):
         if row.vm is None:
             return ""
         return f"It stays on node {self.name} until another node can take its VM.\n"
+
+    async def _kept_submission(self, name: str) -> api.Submission:
+        """Decrypts the submission, and names its account as this node does now."""
+        if REQUEST_GRANT.get():
+            return await super()._kept_submission(name)
+        await self.batches.await_corrections(name)
+        kept = await self._engine.request(GetRetrySubmission(name), messages.Text)
+        text = self._member.env.decrypt_json(kept.text)
+        submission = msgspec.json.decode(text, type=api.Submission)
+        status, process = await self._locator.local_process(name), submission.process or {}
+        if status is not None and "@" in status.account + str(process.get("account", "")):
+            submission.process = process | {"account": status.account}
+        return submission
 
     def _submission_warnings(self) -> tuple[str, ...]:
         if not self._member.reconciler.is_draining:
@@ -324,7 +338,7 @@ class ClusterHandlers(LocalHandlers):
         row = await self._locator.job(request)
         if row is None:
             wait = partial(self._locator.route_to_owner, request, super().wait)
-            return await wait_through_takeover(self._member, wait)
+            return await wait_through_takeover(self._member, request.path_params["name"], wait)
 
         async def ending() -> AsyncIterator[bytes]:
             await self._member.wait_until(

@@ -14,7 +14,6 @@ from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken
 from maxwell.cluster.core.state_schema import PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
-    BATCH_TOTAL,
     check_can_limit,
     forwarded_command_error,
     portable_commands,
@@ -46,7 +45,7 @@ from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
-from maxwell.errors import ConfigError, MaxwellError, NodeError, VmError
+from maxwell.errors import ConfigError, MaxwellError, VmError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -93,19 +92,17 @@ class _PreparedJob(NamedTuple):
     parsed: Submit
 
 
-def _retry_submission(
-    submission: api.Submission, parsed: Submit, directory: CarriedDirectory | None
-) -> str:
+def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -> str:
     """Returns what retries a portable batch. Unlike its job spec, this names the client's files."""
     config = parsed.processes[0]
     process = (submission.process or {}) | {"count": config.count, "parallel": config.parallel}
-    if directory is not None:
-        process["folder"] = directory.path
+    if row.folder_at:
+        process["folder"] = row.folder_at
     submission = replace(
         submission,
         process=process,
         has_default_parallel=config.has_default_parallel,
-        carry_node="" if directory is None else directory.node,
+        carry_node=row.directory_node if row.folder_at else "",
     )
     return retry_submission(submission, parsed.tasks)
 
@@ -172,7 +169,8 @@ class SubmissionRouter:
         if limit := await self._pinning_limit(submission):
             if directory is not None:
                 raise forwarded_command_error(limit, self._member.name)
-            warning = f"{stays_home_text(limit, self._member.name)}, and nothing is carried"
+            warning = stays_home_text(limit, self._member.name)
+            warning += ", and nothing is carried" if "command" in (submission.process or {}) else ""
             return await self._submit_pinned(submission, warnings=(warning,))
         if is_plain_vm(submission) and not REQUEST_GRANT.get():
             job = await self._prepare_vm(submission)
@@ -184,21 +182,30 @@ class SubmissionRouter:
             row=await self._member.files.replicate(self._member.env.encrypt_row(job.row))
         )
         if job.parsed.processes[0].is_template:
-            kept = _retry_submission(submission, job.parsed, directory)
+            kept = _retry_submission(submission, job.parsed, job.row)
+            if job.row.encrypted_env:  # It is replicated.
+                kept = self._member.env.encrypt_json(kept)
             return await self._submit_pinned(job.spec, batch_template=job.row, kept=kept)
         return await self._start(job, submission, directory)
 
     async def _pinning_limit(self, submission: api.Submission) -> str:
-        """Describes the dollar limit that pins a command that could move, if there is one."""
+        """Describes what pins a job that could move until every node is upgraded, if anything."""
         process = submission.process or {}
         could_move = "command" in process and (submission.carry or is_plain_vm(submission))
         account = process.get("account", DEFAULT_ACCOUNT)
         is_upgraded = self._member.reconciler.membership.ring.schema >= PAYER_SCHEMA
-        if is_upgraded or not could_move or not isinstance(account, str):
+        if is_upgraded or not isinstance(account, str):
             return ""
-        if await self._member.billing.has_daily_limit(account):
+        if could_move and await self._member.billing.has_daily_limit(account):
             return f"account {account!r} has a daily limit"
-        return BATCH_TOTAL if "total_spend_max" in process else ""
+        uses = {
+            "has --total-spend-max": "total_spend_max" in process,
+            "has --failures-max": "failures_max" in process,
+            "has --tasks": submission.tasks is not None,
+            "is a retry": submission.is_retry,
+        }
+        found = (f"the batch {text}" for text, is_used in uses.items() if is_used)
+        return next(found, "") if could_move or is_portable(submission) else ""
 
     async def _check_fleet_limits(self, submission: api.Submission) -> None:
         """Rejects a fleet that sets a daily limit which an unfinished job could escape."""
@@ -255,17 +262,6 @@ class SubmissionRouter:
             return None
         config = parsed.processes[0]
         account, _, home = config.account.partition("@")  # This node may have taken it over.
-        has_total = config.total_spend_max_microusd is not None
-        awaits_home = bool(parsed.tasks or parsed.is_retry or config.failures_max or has_total)
-        if home and awaits_home:  # The batch could not follow the account when the home returns.
-            if submission.carry:
-                raise NodeError(
-                    f"cannot spread tasks over the cluster while node {home}, which has account "
-                    f"{account!r}, is down",
-                    code="MX2031",
-                    hint="start that node, use another account, or omit --carry",
-                )
-            return None
         result_streams = await self._member.rewards.streams_of(config.rewards)
         if result_streams is None:
             if directory is not None:
@@ -317,7 +313,6 @@ class SubmissionRouter:
             is_paced=config.has_default_parallel
             and (is_limited or config.spend_max_microusd is not None),
             has_daily_limit=is_limited,
-            awaits_home=awaits_home,
             providers=providers,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,

@@ -64,6 +64,14 @@ class EnvEncryption:
             work.process["env"] = env | cast("dict[str, str]", work.process.get("env", {}))
         return work
 
+    def encrypt_json(self, text: str) -> str:
+        """Encrypts a JSON object that has variables."""
+        return self._encrypt(text.encode()).decode()
+
+    def decrypt_json(self, text: str) -> str:
+        """Reverses `encrypt_json`, and returns an unencrypted object as it is."""
+        return text if text.startswith("{") else self._decrypt(text.encode()).decode()
+
     def key_check(self) -> str:
         """Returns a ciphertext for a peer's `require_key`; empty if encryption is not in use."""
         is_required = self._is_configured() and self._reconciler.is_upgraded

@@ -49,14 +49,12 @@ class LedgerReplicator:
         engine: EngineClient,
         now_ms: Callable[[], int],
         wake: Callable[[], None],
-        is_needed: Callable[[], bool],
     ) -> None:
         self._reconciler, self._engine, self._now_ms = reconciler, engine, now_ms
         self._clock = engine.clock
         self._wake_member = wake
         self._holdings = Holdings(reconciler.name, engine)
         self._takeover = Takeover(reconciler, self._holdings, self._clock)
-        self._takeover.is_needed = is_needed
         self._is_away: bool | None = None
         """Whether the engine was last told that a peer has this node's accounts."""
         self._wakeup = asyncio.Event()

@@ -11,8 +11,6 @@ from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
 from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.ledger.holdings import Holdings
     from maxwell.cluster.ledger.store import Head
@@ -31,12 +29,10 @@ class Takeover:
 
     Attributes:
         has_yielded: whether this node leaves its own ledger to a peer because of a problem.
-        is_needed: returns whether a batch would stop if this node gave its own ledger up.
     """
 
     def __init__(self, reconciler: Reconciler, holdings: Holdings, clock: Clock) -> None:
         self.has_yielded = False
-        self.is_needed: Callable[[], bool] = lambda: False
         self._clock = clock
         self._reconciler = reconciler
         self._holdings = holdings
@@ -70,7 +66,7 @@ class Takeover:
         holdings, reconciler = self._holdings, self._reconciler
         nodes, now_ms = reconciler.nodes, self._clock.boot_ns() // 1_000_000
         must_yield = self._can_yield and reconciler.health.problem_ms(now_ms) >= HANDOVER_MS
-        if must_yield and OWN in holdings.heads and not self.is_needed():
+        if must_yield and OWN in holdings.heads:
             await holdings.give_up_own()
             self.has_yielded = True
         for home in sorted(holdings.heads.keys() - {OWN}):

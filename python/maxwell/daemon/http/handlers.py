@@ -232,9 +232,12 @@ class Handlers:
         media_type = CSV_TYPE if is_csv else LINES_TYPE
         return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
 
+    async def _kept_submission(self, name: str) -> api.Submission:
+        kept = await self._engine.request(GetRetrySubmission(name), messages.Text)
+        return msgspec.json.decode(kept.text, type=api.Submission)
+
     async def retry_submission(self, request: Request) -> Response:
-        kept = await self._engine.request(GetRetrySubmission(_name(request)), messages.Text)
-        submission = msgspec.json.decode(kept.text, type=api.Submission)
+        submission = await self._kept_submission(_name(request))
         submission.process = (submission.process or {}) | {"name": unqualified_name(_name(request))}
         check_submission(submission)  # The node's owner may have submitted it with the grant.
         return json_response(submission)

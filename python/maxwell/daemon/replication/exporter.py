@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
 from maxwell.daemon.replication.replica import encode, replica_name
+from maxwell.daemon.replication.task_exporter import TaskExporter
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.daemon.storage.state import balance_key
@@ -38,7 +39,10 @@ if TYPE_CHECKING:
 _Row: TypeAlias = tuple[str, str, object] | None
 """The home, key and value of a replicated row; None for a row that is not replicated."""
 _NEWER_CAUSES: Final = ("provider_credit", "provider_key", "failures_max")
-"""Release 0.2 could not adopt a ledger with a cursor that has one of these."""
+"""Release 0.2 could not adopt a ledger with a cursor that has one of these.
+
+A portable batch can have one only once every node is upgraded.
+"""
 
 
 class LedgerExporter:
@@ -62,6 +66,7 @@ class LedgerExporter:
         self._ledger = engine.economy.ledger
         self._usage = usage
         self._batches = persistent.batches
+        self._tasks = TaskExporter(persistent.tasks)
         self._on_change = on_change
         self._converters: dict[Table[Any, Any], Callable[[Any, Any], _Row]] = {
             persistent.balances: self._balance,
@@ -95,6 +100,7 @@ class LedgerExporter:
         for table in self._converters:
             table.on_commit = partial(self._on_commit, table)
             self._convert(table, table.load(), rows)
+        rows[home] |= self._tasks.snapshot(home)
         return rows[home] | {key: row for (of, key), row in self._leases().items() if of == home}
 
     def take_changes(self) -> dict[str, Rows]:
@@ -106,6 +112,7 @@ class LedgerExporter:
                 if exported := self._exported[table].pop(key, None):
                     rows[exported[0]].setdefault(exported[1], b"")
             self._convert(table, changed, rows)
+        self._tasks.add_changes(rows)
         before, self._leased = self._leased, self._leases()
         for (home, key), _ in before.items() ^ self._leased.items():
             rows[home][key] = self._leased.get((home, key), b"")
@@ -179,8 +186,6 @@ class LedgerExporter:
     def _template(self, _number: int, template: BatchTemplate) -> _Row:
         config = template.config
         public = replace(config, account=replica_name(config.account), env=(), guest_env=())
-        if template.stays_home:  # Adopters of every version then treat it as pinned.
-            template = replace(template, cluster_job="")
         if not template.cluster_job:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
@@ -189,7 +194,9 @@ class LedgerExporter:
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]
         if cursor.cancellation and cursor.cancellation.cause in _NEWER_CAUSES:
-            cursor = replace(cursor, cancellation=cursor.cancellation._replace(cause=None))
+            template = self._batches.get(number)
+            if template is None or not template.cluster_job:
+                cursor = replace(cursor, cancellation=cursor.cancellation._replace(cause=None))
         return home, f"cursors/{key.partition('/')[2]}", cursor
 
     def _result(self, _number: int, status: Process) -> _Row:

@@ -6,6 +6,7 @@ balances by itself.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from copy import deepcopy
 from datetime import datetime
 from typing import TYPE_CHECKING, TypeVar
@@ -19,6 +20,7 @@ from maxwell.daemon.replication.replica import Replica, local_name
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.batch_state import batch_status
 from maxwell.daemon.storage.state import AccountRow
+from maxwell.daemon.storage.task_store import ProvisionalResult
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import TaskResult
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.remote_calls import RemoteCallManager
-    from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+    from maxwell.daemon.storage.batch_state import BatchCursor
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -103,6 +105,16 @@ class LedgerImporter:
     ) -> None:
         """Continues their portable batches, and reports the pinned work of `source` as lost."""
         now = self._engine.clock.source.utc_now()
+        for name, template in ours.batches.items():
+            if template.cluster_job and base.batches.get(name) == template:
+                result = theirs.results.get(name)
+                if theirs.batches.get(name) == template:
+                    cursor = theirs.cursors[name]
+                    cursor.cancellation = cursor.cancellation or ours.cursors[name].cancellation
+                elif self._batches.is_active(name) and not (
+                    result and result.submitted_at == template.submitted_at
+                ):
+                    self._batches.drop(name)
         results = theirs.results | {
             name: _lost(job, source, now) for name, job in _pinned(theirs, now).items()
         }
@@ -111,22 +123,32 @@ class LedgerImporter:
             (job.name, job.submitted_at)
             for job in (*_pinned(base, now).values(), *base.results.values())
         }
+        adopted: dict[str, str] = {}
         for name, status in results.items():
-            if (name, status.submitted_at) not in known and not self._is_superseded(status):
+            record = theirs.records.get(name)
+            is_corrected = record is not None and record != base.records.get(name)
+            is_news = is_corrected or (name, status.submitted_at) not in known
+            if is_news and not self._is_superseded(status):
                 account, node = local_name(status.account, home), home or msgspec.UNSET
-                self._batches.adopt_result(replace(status, account=account, node=node))
-        for name, template in ours.batches.items():
-            if template.cluster_job and base.batches.get(name) == template:
-                if theirs.batches.get(name) == template:
-                    cursor = theirs.cursors[name]
-                    cursor.cancellation = cursor.cancellation or ours.cursors[name].cancellation
-                elif self._batches.is_active(name):
-                    self._batches.drop(name)
+                if self._batches.adopt_result(replace(status, account=account, node=node)):
+                    adopted[name] = name
         for name, template in theirs.batches.items():
             if template.cluster_job:
                 config = replace(template.config, account=local_name(template.config.account, home))
                 total = merged_total(name, base, ours, theirs)
-                self._batches.adopt(replace(template, config=config), theirs.cursors[name], total)
+                cursor = theirs.cursors[name]
+                adopted[name] = self._batches.adopt(replace(template, config=config), cursor, total)
+        self._apply_tasks(home, theirs, adopted)
+
+    def _apply_tasks(self, home: str, theirs: Replica, local_names: dict[str, str]) -> None:
+        """Stores the task lists and results of the batches that were just adopted."""
+        results = _by_batch(theirs.outcomes, TaskResult)
+        provisional = _by_batch(theirs.provisional, ProvisionalResult)
+        for name, local in local_names.items():
+            if (record := theirs.records.get(name)) is not None:
+                rows = msgspec.json.decode(theirs.tasks[name], type=list[list[str]])
+                record = replace(record, home=home)
+                self._batches.adopt_tasks(local, record, rows, results[name], provisional[name])
 
     def _is_superseded(self, status: Process) -> bool:
         """Returns whether an active or later process on this node has the same name."""
@@ -146,6 +168,14 @@ def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, 
     return ((key, new.get(key)) for key in {**old, **new} if old.get(key) != new.get(key))
 
 
+def _by_batch(entries: Mapping[str, msgspec.Raw], kind: type[T]) -> dict[str, dict[int, T]]:
+    decoded: dict[str, dict[int, T]] = defaultdict(dict)
+    for key, value in entries.items():
+        batch, _, index = key.partition("/")
+        decoded[batch][int(index)] = msgspec.json.decode(value, type=kind)
+    return decoded
+
+
 def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageRow | None]:
     day, account = split_usage_key(key)
     if row is not None and grant_of(account):
@@ -155,22 +185,17 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
 
 def _pinned(replica: Replica, now: datetime) -> dict[str, Process]:
     return replica.pinned | {
-        name: batch_status(
-            0, template, _abandoned(template, replica.cursors[name]), now.timestamp()
-        )
+        name: batch_status(0, template, _abandoned(replica.cursors[name]), now.timestamp())
         for name, template in replica.batches.items()
         if not template.cluster_job
     }
 
 
-def _abandoned(template: BatchTemplate, cursor: BatchCursor) -> BatchCursor:
-    """Returns a copy in which the active jobs have failed and the queued ones are cancelled.
-
-    The jobs of a batch that stays at home remain active, because they may be on other nodes.
-    """
+def _abandoned(cursor: BatchCursor) -> BatchCursor:
+    """Returns a copy in which the active jobs have failed and the queued ones are cancelled."""
     cursor = deepcopy(cursor)
     cursor.cancellation = Cancellation("lost", "", "node_lost")
-    for index in () if template.stays_home else sorted(cursor.active):
+    for index in sorted(cursor.active):
         cursor.finish(index, None, TaskResult(outcome="failed", cause="node_lost"))
     return cursor
 

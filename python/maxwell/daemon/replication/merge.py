@@ -63,6 +63,7 @@ def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> i
     old, our, their = (
         side.totals[batch].spent_microusd
         if batch in side.totals
+        and batch in side.batches
         and side.batches[batch].submitted_s == theirs.batches[batch].submitted_s
         else None
         for side in (base, ours, theirs)

@@ -107,7 +107,20 @@ class OfflineGuard:
             if (home := ledger.grants.payer_of(account).partition("@")[2]) in offline
             and (home != OWN or not self._has_share(account, unspent))
         }
-        return {entry.number: entry for entry in running if entry.config.account in blocked}
+        return {
+            entry.number: entry
+            for entry in running
+            if entry.config.account in blocked or self._has_shared_total(entry, offline)
+        }
+
+    def _has_shared_total(self, entry: ProcessEntry, offline: Collection[str]) -> bool:
+        """Returns whether a job spends a portable batch's total, all of which an adopter gets."""
+        config, ledger = entry.config, self._ledger
+        return (
+            not config.home_node
+            and ledger.batch_totals.remaining_microusd(config.cluster_batch) is not None
+            and ledger.grants.payer_of(config.account).partition("@")[2] in offline
+        )
 
     def _has_share(self, account: str, unspent: Counter[str]) -> bool:
         """Returns whether an account's jobs have left the adopter's part untouched."""

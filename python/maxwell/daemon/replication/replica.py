@@ -11,6 +11,7 @@ from maxwell.api.models import Process
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.database import decode_path, encode_path
 from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
+from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.grants.token import PREFIX
 from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
@@ -56,6 +57,13 @@ class Replica(msgspec.Struct):
     cursors: dict[str, BatchCursor] = {}
     results: dict[str, Process] = {}
     """Finished batches, and the pinned jobs that were lost."""
+    records: dict[str, BatchRecord] = {}
+    tasks: dict[str, msgspec.Raw] = {}
+    """The task list of each of the `records`. Like the next two, it is decoded only if needed."""
+    outcomes: dict[str, msgspec.Raw] = {}
+    """Each `TaskResult`, by `task_key`."""
+    provisional: dict[str, msgspec.Raw] = {}
+    """Each `ProvisionalResult`, by `task_key`."""
     pinned: dict[str, Process] = {}
     issuers: dict[str, bool] = {}
     """The public keys that signed the grants."""
@@ -84,6 +92,11 @@ def decode_replica(rows: Rows) -> Replica:
         field, _, key = name.partition("/")
         fields.setdefault(field, {})[key] = msgspec.Raw(value)
     return msgspec.json.decode(encode(fields), type=Replica, dec_hook=decode_path)
+
+
+def task_key(batch: str, index: int) -> str:
+    """Returns the key of one task's entries."""
+    return f"{batch}/{index}"
 
 
 def local_name(account: str, home: str) -> str:

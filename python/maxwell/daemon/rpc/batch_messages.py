@@ -105,6 +105,26 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     """Cancels the queued jobs, if they cannot run either."""
     problem: str = ""
     """Why the job could not be submitted."""
+    provisional_id: str = ""
+    """The job's ID, if `status` is a failure that a node's return can change."""
+
+
+class ProvisionalJob(msgspec.Struct, frozen=True):
+    """A job that its batch, which may have finished, has counted as failed for now."""
+
+    batch: str
+    index: int
+    id: str
+    name: str
+    home: str
+
+
+class Correction(msgspec.Struct, frozen=True):
+    """The final result of a `ProvisionalJob`."""
+
+    job: ProvisionalJob
+    status: Process | None
+    """None if the job's row is gone, so that the counted result stands."""
 
 
 class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
@@ -116,9 +136,10 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     is_full: bool = False
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}
-    """Why a batch waits for credits or for a node that is down, by batch number."""
+    """Why a batch waits for credits, by batch number."""
     held: set[int] = set()
     """The numbers of the batches whose next job waits for room at the model provider."""
+    corrections: list[Correction] = []
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
@@ -146,6 +167,8 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     batches: list[ClusterBatch]
     ended: set[int]
     """The numbers of the batches that have finished or left this node."""
+    provisional: list[ProvisionalJob] = []
+    """All of them if the request `is_full`, and otherwise those among its `exits`."""
 
 
 class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):

@@ -20,6 +20,10 @@ GRANT_TASK_BYTES_MAX: Final = 128 << 20
 """Maximum total size of their task lists."""
 ALL_GRANTS_BATCHES_MAX: Final = 10_000
 """Maximum number of unfinished batches of all grants, which keeps the list of jobs bounded."""
+REPLICATED_BATCHES_MAX: Final = 100
+"""Maximum number of finished portable batches whose lists and results survive a node."""
+REPLICATED_BYTES_MAX: Final = 32 << 20
+"""Maximum size of those lists and results, unless the latest batch alone is larger."""
 _RESULT_BYTES: Final = 256
 
 
@@ -46,7 +50,7 @@ def evicted_batches(finished: Iterable[Process], count_max: int, bytes_max: int)
     """Returns the finished batches, given oldest first, that exceed what a node retains.
 
     The limits apply separately to the operator's and the grants' batches, and to adopted results,
-    which name their node and have no task list.
+    which name their node and whose task lists that node has limited.
     """
     pools: dict[tuple[bool, bool], list[Process]] = {}
     for status in finished:
@@ -55,12 +59,26 @@ def evicted_batches(finished: Iterable[Process], count_max: int, bytes_max: int)
     for pool in pools.values():
         names = set(_excess([(status, 1) for status in pool], count_max))
         sizes = [
-            (status, status.batch.task_bytes + status.batch.count * _RESULT_BYTES)
+            (status, _stored_bytes(status))
             for status in pool
             if status.batch and not status.node and status.name not in names
         ]
         evicted += [*sorted(names), *_excess(sizes, bytes_max)]
     return evicted
+
+
+def unreplicated_batches(finished: Sequence[Process]) -> list[str]:
+    """Returns those of a home's finished batches, given oldest first, that exceed its replica."""
+    size_bytes = 0
+    for count, status in enumerate(reversed(finished)):
+        size_bytes += _stored_bytes(status)
+        if count >= REPLICATED_BATCHES_MAX or (count and size_bytes > REPLICATED_BYTES_MAX):
+            return [older.name for older in finished[: len(finished) - count]]
+    return []
+
+
+def _stored_bytes(status: Process) -> int:
+    return status.batch.task_bytes + status.batch.count * _RESULT_BYTES if status.batch else 0
 
 
 def _excess(sizes: list[tuple[Process, int]], total_max: int) -> Iterator[str]:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.config.batches import member_config, member_name
 from maxwell.daemon.services.batch_limits import total_exhausted, total_has_room
-from maxwell.daemon.storage.batch_state import BatchCursor
+from maxwell.daemon.storage.batch_state import FAILED_INDEXES_MAX, BatchCursor
 from maxwell.daemon.storage.task_outcomes import task_result
-from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.daemon.storage.task_store import BatchRecord, ProvisionalResult
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.model_bill import total
 from maxwell.records.task_results import Task, TaskResult
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,9 +53,16 @@ class BatchTasks:
         else:
             self._store.forget(name)
             self._store.add_rows(name, request.task_rows)
-        count, submission = template.config.count, request.retry_submission
-        self._store.save(name, BatchRecord(template.submitted_s, count, tasks, submission))
-        return replace(template, tasks=tasks, is_retry=request.is_retry), cursor
+        record = BatchRecord(
+            template.submitted_s,
+            template.config.count,
+            tasks,
+            request.retry_submission,
+            home=template.config.account.partition("@")[2],
+            is_replicated=bool(template.cluster_job),
+        )
+        self._store.save(name, record)
+        return replace(template, tasks=tasks), cursor
 
     def close(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int) -> None:
         """Records how a batch has ended, and drops its submission if nothing is left to retry."""
@@ -63,10 +72,52 @@ class BatchTasks:
         cursor = replace(
             cursor, total_spent_microusd=max(cursor.total_spent_microusd, spent_microusd)
         )
-        submission = record.submission if cursor.succeeded < record.count else ""
-        self._store.save(
-            template.config.name, replace(record, cursor=cursor, submission=submission)
+        record = replace(
+            record,
+            cursor=cursor,
+            submission=record.submission if cursor.succeeded < record.count else "",
+            template=_for_corrections(template) if cursor.provisional else None,
         )
+        self._store.save(template.config.name, record)
+
+    def stop_replicating(self, name: str) -> None:
+        """Leaves the list and the results of a finished batch to this node alone."""
+        record = self._store.record(name)
+        if record is not None and not (record.cursor and record.cursor.provisional):
+            self._store.save(name, replace(record, is_replicated=False))
+
+    def mark_provisional(
+        self, template: BatchTemplate, index: int, job_id: str, counted: Process
+    ) -> bool:
+        """Prepares to correct a job that is about to be counted; returns False if it cannot be."""
+        if self._own_record(template) is None:
+            return False
+        name, counted = template.config.name, replace(counted, what="", quoted="", warnings=())
+        before = self._store.result(name, index)
+        self._store.set_provisional(name, index, ProvisionalResult(job_id, counted, before))
+        return True
+
+    def reopen(self, name: str, cursor: BatchCursor, index: int, job_id: str) -> Process | None:
+        """Makes a provisionally counted job active again, and returns the status that counted."""
+        provisional, result = self._store.provisional(name, index), self._store.result(name, index)
+        if provisional is None or provisional.job_id != job_id or result is None:
+            return None
+        cursor.reopen(index, provisional.counted, result)
+        self._store.set_result(name, index, provisional.before or _QUEUED)
+        self._store.set_provisional(name, index, None)
+        return provisional.counted
+
+    def refill_failed_indexes(self, name: str, cursor: BatchCursor) -> None:
+        """Lists the failed jobs for which there was no room until others were corrected."""
+        count = min(cursor.failed, FAILED_INDEXES_MAX)
+        if cursor.provisional or len(cursor.failed_indexes) >= count:
+            return
+        failed = (
+            index
+            for index in range(1, cursor.last_index + 1)
+            if index not in cursor.active and not self.has_succeeded(name, index)
+        )
+        cursor.failed_indexes = list(islice(failed, count))
 
     def job_config(self, template: BatchTemplate, index: int) -> ProcessConfig:
         """Returns the configuration of a job; raises `ConfigError` if its task cannot run."""
@@ -131,8 +182,18 @@ class BatchTasks:
             )
         if batch.batch and batch.batch.succeeded == batch.batch.count:
             raise ConfigError(f"every task of {batch.name!r} has succeeded", code="MX1009")
-        if (record := self._record(batch)).cursor is None:
+        record = self._record(batch)
+        if record.cursor is None:
             raise _missing(batch)
+        if record.cursor.provisional:
+            count = format_count(record.cursor.provisional, "task")
+            raise NodeError(
+                f"cannot retry {batch.name!r} until the outcome of {count} is known, which needs a "
+                "node that was down",
+                code="MX2031",
+                hint="start the nodes that `maxwell node ls` shows as down, or remove them with "
+                "`maxwell node rm`",
+            )
         if not record.submission:
             raise ConfigError(
                 f"batch {batch.name!r} comes from a fleet file, and cannot be retried",
@@ -162,7 +223,7 @@ class BatchTasks:
             )
 
     def _own_record(self, template: BatchTemplate) -> BatchRecord | None:
-        """Returns a batch's record, unless it was adopted or another node has continued it."""
+        """Returns a batch's record, unless a node of an earlier release has run the batch."""
         record = self._store.record(template.config.name)
         return record if record and record.submitted_s == template.submitted_s else None
 
@@ -170,6 +231,15 @@ class BatchTasks:
         if (record := self._store.record(batch.name)) is None:
             raise _missing(batch)
         return record
+
+
+def _for_corrections(template: BatchTemplate) -> BatchTemplate:
+    """Omits the arguments and variables, which a finished batch must not keep."""
+    config = template.config
+    config = replace(
+        config, command=config.command[:1], args=(), env=(), guest_env=(), stdin_data=None
+    )
+    return replace(template, config=config, cluster_job="")
 
 
 def _current(result: TaskResult, index: int, cursor: BatchCursor) -> TaskResult:
@@ -194,5 +264,5 @@ def _missing(batch: Process) -> NodeError:
     return NodeError(
         f"this node does not have the results of each task of {batch.name!r}",
         code="MX2002",
-        hint="an earlier version of Maxwell, or another node, ran the batch",
+        hint="an earlier version of Maxwell ran the batch, or only the node that ran it keeps them",
     )

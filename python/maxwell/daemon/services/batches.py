@@ -25,7 +25,7 @@ from maxwell.daemon.services.batch_limits import (
     total_has_room,
     total_wait,
 )
-from maxwell.daemon.services.batch_quotas import evicted_batches
+from maxwell.daemon.services.batch_quotas import evicted_batches, unreplicated_batches
 from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.daemon.storage.task_outcomes import blocker_of
@@ -37,14 +37,16 @@ from maxwell.records.exit_causes import Cancellation
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.daemon.storage.task_store import BatchRecord, ProvisionalResult
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock
 
 BATCHES_MAX: Final = 1_000
@@ -295,6 +297,7 @@ class BatchManager:
         """Discards the status of the finished batch with this name, if there is one."""
         if (status := self.finished.pop(name, None)) is not None:
             del self._persistent.batch_results[status.pid]
+            self._totals.close(name)
             if not keeps_tasks:
                 self._persistent.tasks.forget(name)
 
@@ -327,6 +330,20 @@ class BatchManager:
         if not batch.home:
             self._sponsors.release(batch.config.rewards)
         self._retain(status)
+        self._limit_provisional_jobs(status.name)
+        homes = self._persistent.tasks.replicated
+        if (home := homes.get(status.name)) is not None:
+            kept = [one for one in self.finished.values() if homes.get(one.name) == home]
+            for name in unreplicated_batches(kept):
+                self.tasks.stop_replicating(name)
+
+    def _limit_provisional_jobs(self, name: str) -> None:
+        """Keeps a finished batch's total while a job that it counted as lost may still run."""
+        record = self._persistent.tasks.record(name)
+        if record and record.template and record.cursor:
+            limit = record.template.config.total_spend_max_microusd
+            if limit is not None:
+                self._totals.open(name, limit, record.cursor.total_spent_microusd)
 
     def _remove(self, batch: _Batch) -> None:
         del self._batches[batch.config.name]
@@ -347,8 +364,8 @@ class BatchManager:
 
     # Takeover.
 
-    def adopt(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int = 0) -> None:
-        """Continues a cluster batch from another node's state, replacing the local copy."""
+    def adopt(self, template: BatchTemplate, cursor: BatchCursor, spent_microusd: int = 0) -> str:
+        """Continues a cluster batch from another node's state, and returns its name here."""
         name = template.config.name
         self.forget(name)
         batch = self._batches.get(name)
@@ -364,29 +381,46 @@ class BatchManager:
             # Another batch took the name while the home node was down.
             home = template.config.account.partition("@")[2] or "home"
             config = replace(template.config, name=f"{name}@{home}")
-            self.adopt(replace(template, config=config), cursor, spent_microusd)
+            return self.adopt(replace(template, config=config), cursor, spent_microusd)
         else:
             self._insert(_Batch(self._engine.processes.new_pid(), template, cursor))
+        return name
 
-    def adopt_result(self, status: api.Process) -> None:
-        """Records that a batch has finished on another node, and ends the local copy."""
+    def adopt_result(self, status: api.Process) -> bool:
+        """Records that a batch has finished on another node, unless its name is in use here."""
         batch, known = self._batches.get(status.name), self.finished.get(status.name)
         if known is not None and known.submitted_at > status.submitted_at:
-            return  # A later batch has reused the name.
+            return False
         if batch is None:
             self.forget(status.name)
             self._retain(replace(status, pid=self._engine.processes.new_pid()))
-        elif (batch.config.account, batch.status(self._clock).submitted_at) == (
+        elif (batch.config.account, batch.template.submitted_at) == (
             status.account,
             status.submitted_at,
         ):
+            self._persistent.tasks.forget(status.name)  # The results of some tasks are missing.
             self._finish(batch, replace(status, pid=batch.number))
+        return status.name in self.finished
+
+    def adopt_tasks(
+        self,
+        name: str,
+        record: BatchRecord,
+        rows: Sequence[list[str]],
+        results: Mapping[int, TaskResult],
+        provisional: Mapping[int, ProvisionalResult],
+    ) -> None:
+        """Stores the task list and the results of a batch that was adopted."""
+        if name in self._batches or name in self.finished:
+            self._persistent.tasks.put(name, record, rows, results, provisional)
+            self._limit_provisional_jobs(name)
 
     def drop(self, name: str) -> None:
         """Forgets a batch that another node now holds. Its jobs keep running."""
         self.forget(name)
         if (batch := self._batches.get(name)) is not None:
             self._remove(batch)
+            self._persistent.tasks.forget(name)
             status = replace(
                 batch.status(self._clock), state="dead", outcome="lost", cause="node_lost"
             )
@@ -566,15 +600,9 @@ class BatchManager:
 
     def sync(self, request: batch_messages.SyncBatches) -> batch_messages.ClusterBatches:
         """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
-        for job in request.exits:
-            batch = self._batches.get(job.batch)
-            if batch and batch.number == job.number and job.index in batch.cursor.active:
-                if job.status is not None:
-                    self._add_attempt(batch, job.index, job.status)
-                    batch.cursor.add_warnings(job.status, batch.template)
-                self._end_job(batch, job.index, job.status, job.problem)
-                batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
-                self._save(batch)
+        provisional = [one for job in request.exits if (one := self._count(job))]
+        for correction in request.corrections:
+            self._correct(correction)
         for number, last_index in request.last_indexes.items():
             if (batch := self._synced.get(number)) is not None:
                 self._unsynced[number] = batch  # Its total may have run out since the last report.
@@ -587,6 +615,11 @@ class BatchManager:
         for number in request.held & self._synced.keys():
             self._synced[number].hold(self._clock.monotonic_s())
         if request.is_full:
+            self._persistent.commit_if_due(force=True)
+            stored = self._persistent.tasks.all_provisional()
+            provisional = [
+                self._provisional_job(name, n, one.job_id, one.counted) for name, n, one in stored
+            ]
             self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}
             for batch in self._unsynced.values():
                 batch.synced = None
@@ -594,7 +627,65 @@ class BatchManager:
             self._may_take(batch)
         changes = [state for b in list(self._unsynced.values()) if (state := self._report(b))]
         ended, self._ended = self._ended, set()
-        return batch_messages.ClusterBatches(changes, ended)
+        return batch_messages.ClusterBatches(changes, ended, provisional)
+
+    def _count(self, job: batch_messages.BatchJobExit) -> batch_messages.ProvisionalJob | None:
+        """Counts the exit of a cluster job, and returns the job if it may have to be corrected."""
+        batch, provisional = self._batches.get(job.batch), None
+        if not (batch and batch.number == job.number and job.index in batch.cursor.active):
+            return None
+        if (status := job.status) is not None:
+            id_ = job.provisional_id
+            if id_ and self.tasks.mark_provisional(batch.template, job.index, id_, status):
+                batch.cursor.provisional += 1
+                provisional = self._provisional_job(job.batch, job.index, id_, status)
+            self._add_attempt(batch, job.index, status)
+            if provisional is None:  # Its warnings would not remain true.
+                batch.cursor.add_warnings(status, batch.template)
+        self._end_job(batch, job.index, status, job.problem)
+        batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
+        self._save(batch)
+        return provisional
+
+    def _provisional_job(
+        self, batch: str, index: int, job_id: str, counted: api.Process
+    ) -> batch_messages.ProvisionalJob:
+        home = self._persistent.tasks.replicated.get(batch, "")
+        return batch_messages.ProvisionalJob(batch, index, job_id, counted.name, home)
+
+    def _correct(self, correction: batch_messages.Correction) -> None:
+        """Replaces a job's provisional result, even if its batch has finished."""
+        name, index = correction.job.batch, correction.job.index
+        batch, finished = self._batches.get(name), self.finished.get(name)
+        if finished and (record := self._persistent.tasks.record(name)):
+            if record.template is None or record.cursor is None:
+                return
+            config = replace(record.template.config, account=finished.account)
+            batch = _Batch(finished.pid, replace(record.template, config=config), record.cursor)
+        if not (
+            batch and (counted := self.tasks.reopen(name, batch.cursor, index, correction.job.id))
+        ):
+            return
+        cursor, status = batch.cursor, correction.status or counted
+        in_row = cursor.failures_in_row  # The job is not among the latest.
+        self._add_attempt(batch, index, status)
+        cursor.add_warnings(status, batch.template)
+        cursor.finish(index, status, self.tasks.end_job(batch.template, index, status, ""))
+        cursor.failures_in_row = in_row
+        self.tasks.refill_failed_indexes(name, cursor)
+        if finished is None:
+            self._save(batch)
+            return
+        self.tasks.close(batch.template, cursor, self._totals.spent_microusd(name))
+        if not cursor.provisional:
+            self._totals.close(name)
+        self.finished[name] = self._persistent.batch_results[finished.pid] = replace(
+            batch.status(self._clock),
+            what=finished.what,
+            quoted=finished.quoted,
+            age_ms=finished.age_ms,
+            node=finished.node,
+        )
 
     def _may_take(self, batch: _Batch) -> bool:
         return self._is_due(batch) and self._check_total(batch)

@@ -598,7 +598,7 @@ class RequestDispatcher:
 
     def _hide_cluster_batches(self, *, on: bool) -> None:
         """Sends clients to the batches' new node. The copies stay, for the merge on return."""
-        movable = (t for t in self.batches.templates if t.cluster_job and not t.stays_home)
+        movable = (t for t in self.batches.templates if t.cluster_job)
         before, self._hidden = self._hidden, {t.config.name for t in movable if on}
         for name in sorted(before ^ self._hidden):
             if not self.batches.is_active(name) or (status := self.batches.find(name)) is None:

@@ -40,12 +40,10 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     vm_backend: str = ""
     fleet_warnings: tuple[str, ...] = ()
     tasks: TaskTemplate | None = None
-    is_retry: bool = False
 
     @property
-    def stays_home(self) -> bool:
-        """Whether no other node may continue it, since the tasks and their results are here."""
-        return self.heeds_blockers or self.is_retry
+    def submitted_at(self) -> str:
+        return datetime.fromtimestamp(self.submitted_s, UTC).isoformat(timespec="seconds")
 
     @property
     def heeds_blockers(self) -> bool:
@@ -86,6 +84,8 @@ class BatchCursor(msgspec.Struct):
     bits_q32: int = 0
     total_spent_microusd: int = 0
     """What counted against the total when the batch finished."""
+    provisional: int = 0
+    """The failed jobs that may yet turn out to have succeeded, when a node returns."""
 
     def unstarted(self, count: int) -> int:
         """Returns the number of tasks that are queued or cancelled."""
@@ -109,39 +109,69 @@ class BatchCursor(msgspec.Struct):
             else:
                 self.omitted_warnings += 1
 
-    def add_attempt(self, exited: Process) -> None:
-        """Adds the usage of one attempt to the batch's totals."""
-        self.energy_uj += exited.energy_uj
-        self.paid_credits += exited.paid_credits
-        self.earned_credits += exited.earned_credits
-        self.bits_q32 += exited.bits_q32
+    def add_attempt(self, exited: Process, sign: int = 1) -> None:
+        """Adds the usage of one attempt to the batch's totals, or subtracts it."""
+        self.energy_uj += sign * exited.energy_uj
+        self.paid_credits += sign * exited.paid_credits
+        self.earned_credits += sign * exited.earned_credits
+        self.bits_q32 += sign * exited.bits_q32
+
+    def _add_job(self, exited: Process, result: TaskResult, sign: int) -> None:
+        self.used_uj += sign * exited.used_uj
+        if not exited.models:
+            return
+        models = exited.models if sign > 0 else [model.negated() for model in exited.models]
+        self.models = tuple(Bill((*self.models, *models)).models())
+        bill = total(exited.models)
+        if bill.cost_microusd > 0 and not (bill.blocker or _is_overruled(result)):
+            self.paying_tasks += sign
+        for model in exited.models:
+            if model.delay_ns:
+                kind = model.delayed_by or "funds"
+                self.delays_ns[kind] = self.delays_ns.get(kind, 0) + sign * model.delay_ns
+
+    def reopen(self, index: int, exited: Process, result: TaskResult) -> None:
+        """Reverses `add_attempt` and `finish` for a job whose failure was provisional."""
+        self.active.add(index)
+        self.add_attempt(exited, -1)
+        self._add_job(exited, result, -1)
+        self.failed, self.provisional = self.failed - 1, self.provisional - 1
+        group = _failure_group(exited, result)
+        group = group if group in self.failures else OTHER_FAILURES
+        if (count := self.failures.pop(group, 0)) > 1:
+            self.failures[group] = count - 1
+        if index in self.failed_indexes:
+            self.failed_indexes.remove(index)
 
     def finish(self, index: int, exited: Process | None, result: TaskResult) -> None:
         """Frees the slot of a job that will not restart. A job without a status has failed."""
         self.active.remove(index)
-        self.used_uj += 0 if exited is None else exited.used_uj
-        is_overruled = result.outcome == "failed" and result.exit_code == 0
-        if exited is not None and exited.models:
-            self.models = tuple(Bill((*self.models, *exited.models)).models())
-            bill = total(exited.models)
-            self.paying_tasks += bill.cost_microusd > 0 and not (bill.blocker or is_overruled)
-            for model in exited.models:
-                if model.delay_ns:
-                    kind = model.delayed_by or "funds"
-                    self.delays_ns[kind] = self.delays_ns.get(kind, 0) + model.delay_ns
+        if exited is not None:
+            self._add_job(exited, result, 1)
         if result.outcome == "succeeded":
             self.succeeded, self.failures_in_row = self.succeeded + 1, 0
             return
         self.failed += 1
-        self.failures_in_row += result.cause not in ("node_lost", "node_shutdown")
-        # Other reasons quote amounts and times, which differ between jobs.
-        has_group = result.cause == "exited" or (exited and total(exited.models).blocker)
-        group = result.reason if has_group or is_overruled else result.cause
+        if result.cause == "results_missing" and not result.exit_code:
+            self.failures_in_row = 0  # The program works.
+        else:
+            self.failures_in_row += result.cause not in ("node_lost", "node_shutdown")
+        group = _failure_group(exited, result)
         if group not in self.failures and len(self.failures) >= FAILURE_GROUPS_MAX:
             group = OTHER_FAILURES
         self.failures[group] = self.failures.get(group, 0) + 1
         if len(self.failed_indexes) < FAILED_INDEXES_MAX:
             self.failed_indexes.append(index)
+
+
+def _is_overruled(result: TaskResult) -> bool:
+    return result.outcome == "failed" and result.exit_code == 0
+
+
+def _failure_group(exited: Process | None, result: TaskResult) -> str:
+    # Other reasons quote amounts and times, which differ between jobs.
+    has_group = result.cause == "exited" or (exited and total(exited.models).blocker)
+    return result.reason if has_group or _is_overruled(result) else result.cause
 
 
 def batch_status(
@@ -158,7 +188,6 @@ def batch_status(
     outcome = reason = cause = None
     if not (queued or cursor.active):
         outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
-    submitted_at = datetime.fromtimestamp(template.submitted_s, UTC)
     warnings = (*template.warnings, *cursor.warnings)
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
@@ -171,7 +200,7 @@ def batch_status(
         kind="command" if config.command else "module",
         what=what,
         quoted=quoted,
-        submitted_at=submitted_at.isoformat(timespec="seconds"),
+        submitted_at=template.submitted_at,
         age_ms=max(0, int((wall_s - template.submitted_s) * 1_000)),
         balance_credits=0,
         paid_credits=cursor.paid_credits,

@@ -85,6 +85,10 @@ MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (
 assert len(MIGRATIONS) == DATABASE_VERSION, "BUG: each schema version needs a migration"
 
 
+def _key_range(prefix: str) -> tuple[str, str]:
+    return prefix, prefix[:-1] + chr(ord(prefix[-1]) + 1)
+
+
 class CommitStats(msgspec.Struct):
     """Commit statistics of the state database."""
 
@@ -145,6 +149,10 @@ class Table(Generic[K, T]):
             return None
         return next((self._decode(*row) for row in self._store.rows(self._name, key)), None)
 
+    def encoded(self, start: str) -> list[tuple[str, bytes]]:
+        """Returns the committed rows whose key has the prefix `start`, in order and as JSON."""
+        return self._store.rows_with_prefix(self._name, start)
+
     def _decode(self, key: K, value: bytes) -> T:
         try:
             return self._decoder.decode(value)
@@ -184,7 +192,7 @@ class Table(Generic[K, T]):
         """Writes staged changes in the open transaction and returns the row count."""
         for start in self._deleted_prefixes:
             query = f"DELETE FROM {self._name} WHERE key >= ? AND key < ?"  # noqa: S608 - trusted table name
-            connection.execute(query, (start, start[:-1] + chr(ord(start[-1]) + 1)))
+            connection.execute(query, _key_range(start))
         # Delete first, because a deleted key may have been set again.
         if self._dropped:
             deleted = ((key,) for key in self._dropped)
@@ -372,6 +380,14 @@ class Store:
         query = f"SELECT key, value FROM {name} {'WHERE key = ?' if key else 'ORDER BY key'}"  # noqa: S608 - trusted table name
         try:
             return self._connection.execute(query, key).fetchall()
+        except sqlite3.Error as error:
+            raise self._fatal_error(str(error)) from error
+
+    def rows_with_prefix(self, name: str, start: str) -> list[tuple[str, bytes]]:
+        """Implements `Table.encoded`."""
+        query = f"SELECT key, value FROM {name} WHERE key >= ? AND key < ? ORDER BY key"  # noqa: S608 - trusted table name
+        try:
+            return self._connection.execute(query, _key_range(start)).fetchall()
         except sqlite3.Error as error:
             raise self._fatal_error(str(error)) from error
 

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api.models import Process
 from maxwell.config.tasks import TaskTemplate
-from maxwell.daemon.storage.batch_state import BatchCursor
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from maxwell.daemon.storage.database import Store
 
@@ -23,13 +24,16 @@ _SEPARATOR: Final = "/"
 
 
 class BatchRecord(msgspec.Struct, frozen=True):
-    """What a retry needs. It stays on the node that the batch was submitted to.
+    """What a retry needs. It follows the batch's account if it `is_replicated`.
 
     Attributes:
         submitted_s: distinguishes the batch from others of its name, which may be adopted.
         submission: the JSON of its `Submission`, without tasks and secrets; empty if there is
-            nothing to retry.
-        cursor: the final progress; None until the batch has finished here.
+            nothing to retry. It is encrypted if the variables of the batch's jobs are.
+        cursor: the final progress; None until the batch has finished.
+        home: the node from which its account was adopted, or an empty string.
+        is_replicated: whether the record, the list and the results are part of the home's ledger.
+        template: what is needed to correct provisional results after the batch has finished.
     """
 
     submitted_s: float
@@ -37,15 +41,48 @@ class BatchRecord(msgspec.Struct, frozen=True):
     tasks: TaskTemplate | None
     submission: str
     cursor: BatchCursor | None = None
+    home: str = ""
+    is_replicated: bool = False
+    template: BatchTemplate | None = None
+
+
+class ProvisionalResult(msgspec.Struct, frozen=True):
+    """A job that was counted as failed because a node was down, and how to take that back."""
+
+    job_id: str
+    counted: Process
+    before: TaskResult | None
+    """The task's result without the job."""
+
+
+class TaskChanges(msgspec.Struct):
+    """What has changed in replicated batches, by name."""
+
+    records: set[str] = set()
+    lists: set[str] = set()
+    """The batches whose lists and results were replaced or deleted as a whole."""
+    results: set[tuple[str, int]] = set()
 
 
 class TaskStore:
-    """The tables of batches' records, task lists and results."""
+    """The tables of batches' records, task lists and results.
+
+    Attributes:
+        replicated: the `home` of each batch that `is_replicated`.
+        changes: None unless a `TaskExporter` collects them.
+    """
 
     def __init__(self, store: Store) -> None:
         self._records = store.table("batch_records", BatchRecord, has_secrets=True)
         self._rows = store.table("batch_tasks", list[str])
         self._results = store.table("task_results", TaskResult)
+        self._provisional = store.table("provisional_results", ProvisionalResult)
+        self.replicated: Final[dict[str, str]] = {
+            name: record.home
+            for name, record in self._records.load().items()
+            if record.is_replicated
+        }
+        self.changes: TaskChanges | None = None
 
     def record(self, batch: str) -> BatchRecord | None:
         return self._records.get(batch)
@@ -53,6 +90,13 @@ class TaskStore:
     def save(self, batch: str, record: BatchRecord) -> None:
         del self._records[batch]  # A deletion erases the variables of the old one.
         self._records[batch] = record
+        before = self.replicated.pop(batch, None)
+        if record.is_replicated:
+            self.replicated[batch] = record.home
+        if self.changes is not None:
+            self.changes.records.add(batch)
+            if before != self.replicated.get(batch):
+                self.changes.lists.add(batch)
 
     def add_rows(self, batch: str, rows: Sequence[list[str]]) -> None:
         for index, row in enumerate(rows, start=1):
@@ -66,6 +110,55 @@ class TaskStore:
 
     def set_result(self, batch: str, index: int, result: TaskResult) -> None:
         self._results[_key(batch, index)] = result
+        self._note_result(batch, index)
+
+    def provisional(self, batch: str, index: int) -> ProvisionalResult | None:
+        return self._provisional.get(_key(batch, index))
+
+    def set_provisional(self, batch: str, index: int, result: ProvisionalResult | None) -> None:
+        if result is None:
+            del self._provisional[_key(batch, index)]
+        else:
+            self._provisional[_key(batch, index)] = result
+        self._note_result(batch, index)
+
+    def _note_result(self, batch: str, index: int) -> None:
+        if self.changes is not None and batch in self.replicated:
+            self.changes.results.add((batch, index))
+
+    def all_provisional(self) -> Iterator[tuple[str, int, ProvisionalResult]]:
+        """Yields the committed provisional results, with their batches and indexes."""
+        for key, result in self._provisional.load().items():
+            yield key.partition(_SEPARATOR)[0], _index(key), result
+
+    def encoded_rows(self, batch: str) -> bytes:
+        """Returns a committed task list as JSON."""
+        return b"[%b]" % b",".join(row for _, row in self._rows.encoded(batch + _SEPARATOR))
+
+    def encoded_results(self, batch: str) -> tuple[dict[int, bytes], dict[int, bytes]]:
+        """Returns the JSON of a batch's committed results and provisional results, by index."""
+        results, provisional = (
+            {_index(key): value for key, value in table.encoded(batch + _SEPARATOR)}
+            for table in (self._results, self._provisional)
+        )
+        return results, provisional
+
+    def put(
+        self,
+        batch: str,
+        record: BatchRecord,
+        rows: Sequence[list[str]],
+        results: Mapping[int, TaskResult],
+        provisional: Mapping[int, ProvisionalResult],
+    ) -> None:
+        """Replaces everything about a batch."""
+        self.forget(batch)
+        self.add_rows(batch, rows)
+        for index, result in results.items():
+            self.set_result(batch, index, result)
+        for index, one in provisional.items():
+            self.set_provisional(batch, index, one)
+        self.save(batch, record)
 
     def forget_rows(self, batch: str) -> None:
         """Deletes a batch's task list, and keeps its results."""
@@ -77,6 +170,13 @@ class TaskStore:
             del self._records[batch]
             self._rows.delete_prefix(batch + _SEPARATOR)
             self._results.delete_prefix(batch + _SEPARATOR)
+            self._provisional.delete_prefix(batch + _SEPARATOR)
+            if self.replicated.pop(batch, None) is not None and self.changes is not None:
+                self.changes.lists.add(batch)
+
+
+def _index(key: str) -> int:
+    return int(key.partition(_SEPARATOR)[2])
 
 
 def _key(batch: str, index: int) -> str:
