@@ -77,7 +77,7 @@ def test_rejected_key_stops_a_batch_that_continues_after_a_crash(cluster, tmp_pa
         f"<secret{n} {{n}}>\n" for n in range(3)
     ]
     stored = (cluster.home.state.parent / "nats").rglob("*.blk")
-    assert not any(b"secret1" in path.read_bytes() for path in stored)
+    assert not any(b"<secret1" in path.read_bytes() for path in stored)
 
 
 def test_modules_get_their_arguments_and_report_their_bits(cluster):

@@ -125,19 +125,21 @@ async def test_task_list_with_a_total_survives_the_destruction_of_its_home(world
     assert await outcomes(batch, b) == ["succeeded"] * 40
 
 
+@pytest.mark.parametrize("idle_s", [0, 5])
 @simulated
-async def test_cut_off_home_does_not_spend_the_total_again(world):
+async def test_cut_off_home_does_not_spend_the_total_again(world, idle_s):
     a, b = await funded_cluster(world, "ab")
-    script = Script((Sleep(5), *(CALL, Sleep(1)) * 8))
-    batch = await world.send(define(world, a, script, 10, total_spend_max="0.2 USD"))
+    script = Script((Sleep(idle_s), *(CALL, Sleep(1)) * 20))
+    batch = await world.send(define(world, a, script, 10, total_spend_max="0.5 USD"))
     await world.until(lambda: "a" in running(world).values())
     await asyncio.sleep(1)
     world.nats.partition("a")
-    assert (await world.wait(batch, b)).cause == "spend_max"
-    world.nats.heal()
+    a.has_had_faults = True
+    assert "withheld for its home" in (await world.wait(batch, b)).reason
+    world.nats.heal("a")
     await await_holder(a, b)
     await world.until(lambda: not running(world), timeout_s=300)
-    assert 10 * CENT < invoice_microusd(world) <= 20 * CENT
+    assert 30 * CENT < invoice_microusd(world) <= 50 * CENT
 
 
 @pytest.mark.parametrize("is_finished", [False, True])

@@ -24,13 +24,18 @@ class TotalSpend(msgspec.Struct):
 
 
 class BatchTotals:
-    """The totals of the unfinished batches that have one, by name. Other names are unlimited."""
+    """The totals of the unfinished batches that have one, by name. Other names are unlimited.
+
+    Attributes:
+        withheld_microusd: what an adopted batch leaves for calls that only its home knows of.
+    """
 
     def __init__(self) -> None:
         self._by_batch: dict[str, TotalSpend] = {}
         self._reserved: Counter[str] = Counter()
         self._held_remotely: Counter[str] = Counter()
         self._changed: set[str] = set()
+        self.withheld_microusd: dict[str, int] = {}
 
     def restore(self, rows: Mapping[str, TotalSpend]) -> None:
         """Loads the state of a previous boot, whose open reservations count as spent."""
@@ -54,12 +59,10 @@ class BatchTotals:
 
     def remaining_microusd(self, batch: str) -> int | None:
         """Returns what calls may still reserve: None if unlimited, negative if exceeded."""
-        row = self._by_batch.get(batch)
-        return (
-            None
-            if row is None
-            else row.limit_microusd - row.spent_microusd - self._held_remotely[batch]
-        )
+        if (row := self._by_batch.get(batch)) is None:
+            return None
+        held = self._held_remotely[batch] + self.withheld_microusd.get(batch, 0)
+        return row.limit_microusd - row.spent_microusd - held
 
     def spent_microusd(self, batch: str) -> int:
         """Returns the cost of a batch's calls, without those in flight."""

@@ -114,7 +114,7 @@ class OfflineGuard:
         }
 
     def _has_shared_total(self, entry: ProcessEntry, offline: Collection[str]) -> bool:
-        """Returns whether a job spends a portable batch's total, all of which an adopter gets."""
+        """Returns whether a job spends a portable batch's total, which an adopter may have."""
         config, ledger = entry.config, self._ledger
         return (
             not config.home_node

@@ -59,6 +59,19 @@ def offline_shares(replica: Replica) -> dict[str, OfflineShare]:
     return shares
 
 
+def total_shares(replica: Replica) -> dict[str, int]:
+    """Returns the home's share of each portable batch's total.
+
+    It covers the calls that the home's jobs made after the last replicated version and before
+    `OfflineGuard` paused them.
+    """
+    return {
+        name: max(0, total.limit_microusd - total.spent_microusd) * IDLE_PERCENT // 100
+        for name, total in replica.totals.items()
+        if name in replica.batches and replica.batches[name].cluster_job
+    }
+
+
 def floors(replica: Replica) -> dict[str, Floor]:
     """Returns what remains of each entry of `offline_shares` without the home's share."""
     found: dict[str, Floor] = {}

@@ -69,6 +69,8 @@ class Replica(msgspec.Struct):
     """The public keys that signed the grants."""
     shares: dict[str, OfflineShare] = {}
     """The amounts withheld for the home node; empty while that node holds the ledger."""
+    total_shares: dict[str, int] = {}
+    """The same for the totals of portable batches, in micro-dollars."""
 
     def charge_leases(self) -> None:
         """Counts the credits that the holder's running jobs had drawn as paid, with their calls."""

@@ -11,7 +11,7 @@ from maxwell.daemon.replication.exporter import LedgerExporter
 from maxwell.daemon.replication.importer import LedgerImporter
 from maxwell.daemon.replication.merge import merge
 from maxwell.daemon.replication.offline_guard import OfflineGuard
-from maxwell.daemon.replication.offline_shares import offline_shares
+from maxwell.daemon.replication.offline_shares import offline_shares, total_shares
 from maxwell.daemon.replication.replica import decode_replica, encode, local_name
 from maxwell.daemon.rpc import ledger_messages as rpc
 from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
@@ -230,6 +230,8 @@ class LedgerService:
         if home != OWN:
             shares = theirs.shares or offline_shares(theirs)
             extras |= {f"shares/{name}": encode(one) for name, one in shares.items()}
+            totals = theirs.total_shares if theirs.shares else total_shares(theirs)
+            extras |= {f"total_shares/{name}": encode(one) for name, one in totals.items()}
         self._hold(home, request.holding)
         self._set_extras(home, extras)
 
@@ -275,11 +277,15 @@ class LedgerService:
         grants, daily = ledger.grants, ledger.daily_limits.withheld_microusd
         for withheld in (ledger.withheld, grants.withheld_uj, grants.withheld_microusd, daily):
             withheld.clear()
+        ledger.batch_totals.withheld_microusd.clear()
         self._grants.adopted_issuers.clear()
         for home, rows in self._extras.items():
             replica = decode_replica(rows)
             self._grants.adopted_issuers.update(replica.issuers)
-            for name, share in () if self._holdings[home].is_removed else replica.shares.items():
+            if self._holdings[home].is_removed:
+                continue
+            ledger.batch_totals.withheld_microusd |= replica.total_shares
+            for name, share in replica.shares.items():
                 if name in grants:
                     ledger.withheld[name] = share.credits
                     grants.withheld_uj[name] = share.limit_uj

@@ -40,11 +40,13 @@ def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
     )
 
 
-def total_has_room(config: ProcessConfig, cursor: BatchCursor, spent_microusd: int) -> bool:
+def total_has_room(
+    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int, withheld_microusd: int = 0
+) -> bool:
     """Returns whether the total is likely to cover one more task after those that are running."""
     if (limit := config.total_spend_max_microusd) is None:
         return True
-    left, active = limit - spent_microusd, len(cursor.active)
+    left, active = limit - spent_microusd - withheld_microusd, len(cursor.active)
     needed = expected_cost_microusd(cursor, spent_microusd) * (1 + _RUNNING_FACTOR * active)
     return needed <= left and left > 0 and active < _trusted_jobs(config, cursor, left)
 
@@ -66,7 +68,7 @@ def _trusted_jobs(config: ProcessConfig, cursor: BatchCursor, left_microusd: int
 
 
 def total_exhausted(
-    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int
+    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int, withheld_microusd: int = 0
 ) -> Cancellation:
     """Describes the end of a batch whose total does not cover another task."""
     limit, task = (
@@ -77,6 +79,8 @@ def total_exhausted(
         f"it has spent {format_cost(spent_microusd)} of --total-spend-max {format_cost(limit)}, "
         f"and a task costs about {format_cost(task)}"
     )
+    if withheld_microusd:
+        reason += f"; {format_cost(withheld_microusd)} is withheld for its home node, which is down"
     return Cancellation("bankrupt", reason, "spend_max")
 
 

@@ -495,8 +495,9 @@ class BatchManager:
         return batch_messages.BatchRoom(starts)
 
     def _total_has_room(self, batch: _Batch) -> bool:
-        spent = self._totals.spent_microusd(batch.config.name)
-        return total_has_room(batch.config, batch.cursor, spent)
+        name, totals = batch.config.name, self._totals
+        spent, withheld = totals.spent_microusd(name), totals.withheld_microusd.get(name, 0)
+        return total_has_room(batch.config, batch.cursor, spent, withheld)
 
     def _check_total(self, batch: _Batch) -> bool:
         """Returns whether the total covers another job. Cancels the rest if it never will."""
@@ -508,7 +509,8 @@ class BatchManager:
         spent = self._totals.spent_microusd(config.name)
         batch.credit_wait = total_wait(config, cursor, spent)
         if not cursor.active:
-            self.cancel(config.name, total_exhausted(config, cursor, spent))
+            withheld = self._totals.withheld_microusd.get(config.name, 0)
+            self.cancel(config.name, total_exhausted(config, cursor, spent, withheld))
         return False
 
     def _start(self, batch: _Batch) -> bool:
@@ -615,9 +617,8 @@ class BatchManager:
         for number in request.held & self._synced.keys():
             self._synced[number].hold(self._clock.monotonic_s())
         if request.is_full:
-            self._persistent.commit_if_due(force=True)
             stored = self._persistent.tasks.all_provisional()
-            provisional = [
+            provisional += [
                 self._provisional_job(name, n, one.job_id, one.counted) for name, n, one in stored
             ]
             self._unsynced = {b.number: b for b in self._batches.values() if b.template.cluster_job}

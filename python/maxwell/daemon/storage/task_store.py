@@ -76,7 +76,7 @@ class TaskStore:
         self._records = store.table("batch_records", BatchRecord, has_secrets=True)
         self._rows = store.table("batch_tasks", list[str])
         self._results = store.table("task_results", TaskResult)
-        self._provisional = store.table("provisional_results", ProvisionalResult)
+        self._provisional = store.table("provisional_results", ProvisionalResult, is_binding=True)
         self.replicated: Final[dict[str, str]] = {
             name: record.home
             for name, record in self._records.load().items()
