@@ -39,7 +39,9 @@ EXTENDED = {
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
 MARKS = {name: [pytest.mark.extended] for name in EXTENDED}
-MARKS |= {name: [pytest.mark.slow] for name in ("cluster_scale", "microvm", "schedulers")}
+MARKS |= {
+    name: [pytest.mark.slow] for name in ("cluster_scale", "microvm", "node_loss", "schedulers")
+}
 BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in BENCHES]
 
 TIME_UNITS = {"ns", "us", "ms", "s"}
@@ -53,7 +55,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
-    names += ["evaluation", "rate_limits", "scientist_vs_leech"]
+    names += ["evaluation", "node_loss", "rate_limits", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "verifier_page", "wakeup"]
     assert [path.stem for path in BENCHES] == sorted(names)
