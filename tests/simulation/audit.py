@@ -30,6 +30,7 @@ class Audit:
         self._daily_invoices = Counter()
         self._fences, self._shares, self._stored_costs = {}, set(), Counter()
         self._offers, self._reservations = defaultdict(dict), {}
+        self._issued = Counter()
         self._consumed_max, self._spent_max = Counter(), Counter()
         """The latest upper bounds. They only grow, so most steps need not compute them."""
 
@@ -83,6 +84,14 @@ class Audit:
             "credits conserved",
             lambda: f"node {node.name} has issued a budget of {budget:,} and {issued:,} of income",
         )
+        self._issued[node] = max(self._issued[node], budget + issued)
+        shares = node.daemon.engine.economy.shares_ppm
+        unpaid = [name for name, ppm in shares.items() if name.startswith("default@") and not ppm]
+        self._require(
+            not (unpaid and shares["default"]),
+            "adopted account has income",
+            lambda: f"node {node.name} pays nothing to {unpaid[0]}",
+        )
 
     def _check_offers(self, node):
         """Checks that a node has not refunded a share with which a peer can still start a job."""
@@ -119,8 +128,9 @@ class Audit:
         return charges.total(map(charges.cost, paid))
 
     def _basic_income_max(self):
-        """Returns the part of all rent that nodes pay back to accounts."""
-        return 3 * charges.total(map(charges.rent, self._attempts())).most // 10
+        """Returns the part of all fees that nodes pay back to accounts."""
+        fees = (charges.rent(one) + charges.premiums(one) for one in self._attempts())
+        return 3 * charges.total(fees).most // 10
 
     # Jobs.
 
@@ -197,6 +207,9 @@ class Audit:
             jobs = (other for other in self._world.all_jobs() if other.grant is grant)
             invoice = sum(other.invoice_microusd for other in jobs)
             invoices.append(("spend limit", "a grant", invoice, grant.cost_microusd))
+        if job.batch is not None and (limit := job.total_spend_max_microusd) is not None:
+            invoice = sum(other.invoice_microusd for other in job.batch.members.values())
+            invoices.append(("batch total", job.batch.name, invoice, limit))
         if (limit := self._daily_limits.get((job.home, job.account))) is not None:
             key = job.home, job.account, (self._world.unix_s + self._world.loop.time()) // DAY_S
             self._daily_invoices[key] += price
@@ -341,13 +354,45 @@ class Audit:
                     cost = self._cost(home, name) + Bounds(-self._basic_income_max(), 0)
                     if (spent := funds_uj - _worth(node, name)) not in cost:
                         self._misbilled(f"account {name} of {home.name} has paid", spent, cost)
-        reported = Counter()
+        self._check_supply(nodes)
+        reported, dollars = Counter(), defaultdict(Bounds)
         for row in await nodes[0].client.usage():
-            reported[row.node or nodes[0].name, row.payer or row.account] += row.paid_credits
+            payer, cost = (
+                (row.node or nodes[0].name, row.payer or row.account),
+                row.model_cost_microusd,
+            )
+            reported[payer] += row.paid_credits
+            dollars[payer] += Bounds(cost - row.unconfirmed_microusd, cost)
+        self._check_dollars(dollars)
         for home, name in dict.fromkeys((job.home, job.account) for job in self._world.all_jobs()):
             cost, paid = self._cost(home, name), reported[home.name, name]
             if paid not in cost and not home.is_destroyed:
                 self._world.fail("report", f"{name} of {home.name} paid {cost}, not {paid:,}")
+
+    def _check_supply(self, nodes):
+        """Checks that the ledgers' moves between nodes have paid nothing twice."""
+        spent = charges.total(map(charges.removed, self._attempts())).least
+        most = self._issued.total() - spent + self._basic_income_max()
+        held = sum(node.ledger.totals({}).held for node in nodes)
+        self._require(
+            held <= most or self._world.nats.has_rolled_back,
+            "nothing is paid twice",
+            lambda: f"the accounts hold {held:,} credits, but at most {most:,} are left",
+        )
+
+    def _check_dollars(self, reported):
+        """Checks each account's dollars in the report against the provider's invoice."""
+        invoices = defaultdict(Bounds)
+        for attempt in self._attempts():
+            invoices[attempt.job.home.name, attempt.job.account] += charges.invoice(attempt)
+        for payer in sorted(invoices.keys() | reported.keys()):
+            invoice, found = invoices[payer], reported[payer]
+            self._require(
+                (found.least <= invoice.most and invoice.least <= found.most)
+                or self._world.nats.has_rolled_back,
+                "payer pays",
+                lambda p=payer, i=invoice, f=found: f"{p} was invoiced {i} microUSD, not {f}",
+            )
 
     def _misbilled(self, subject, credits, expected):
         kind = "billed once" if credits > expected.most else "billed at all"

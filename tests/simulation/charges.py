@@ -69,5 +69,22 @@ def cost(attempt):
     return Bounds(0, total.most) if attempt.node.is_destroyed else total
 
 
+def removed(attempt):
+    """Returns the credits that an attempt takes from all surviving ledgers together."""
+    node, home = attempt.node, attempt.job.home
+    if node.is_destroyed or home.is_destroyed:
+        return Bounds()
+    return consumed(attempt) + (Bounds() if node is home else cost(attempt))
+
+
+def invoice(attempt):
+    """Returns the micro-dollars that the report must have for an attempt."""
+    job, price = attempt.job, sum(call.price.cost_microusd for call in attempt.calls)
+    # Only the calls of cluster jobs are certain to be stored before they are sent.
+    is_pinned = job.kind == "command" or job.grant is not None
+    may_be_lost = is_pinned and (attempt.has_crashed or attempt.node.is_destroyed)
+    return Bounds(0 if may_be_lost else price, price)
+
+
 def total(amounts):
     return sum(amounts, Bounds())

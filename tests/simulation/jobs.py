@@ -60,6 +60,11 @@ class Job:
         return limit and parse_cost_microusd(limit, what="spend_max")
 
     @property
+    def total_spend_max_microusd(self):
+        limit = self.options.get("total_spend_max")
+        return limit and parse_cost_microusd(limit, what="total_spend_max")
+
+    @property
     def invoice_microusd(self):
         """The provider's charges for the job's calls."""
         return sum(call.price.cost_microusd for attempt in self.attempts for call in attempt.calls)

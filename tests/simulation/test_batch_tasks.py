@@ -45,6 +45,7 @@ async def retry(batch, via, **keys):
             earlier.name += " before a retry"
             batch.members[earlier] = earlier
     work = await via.client.ask(requests.retry_submission(batch.name), grant=batch.token)
+    batch.options |= keys
     env = batch.submission("/").process.get("env", {})
     assert set(work.withheld_env) == env.keys()
     work = replace(work, process=work.process | keys | {"env": env})

@@ -46,6 +46,8 @@ class Workload:
             options["restart"] = restart
         if rng.random() < 0.15:
             options |= {"count": rng.randint(2, 5), "parallel": rng.randint(1, 3)}
+            if kind != "module" and rng.random() < 0.4:
+                options["total_spend_max"] = rng.choice(("0.04 USD", "0.1 USD"))
         if self._accounts:
             grants = [one for one in world.grants if one.home is home and not one.is_revoked]
             if grants and kind != "carried" and rng.random() < 0.3:

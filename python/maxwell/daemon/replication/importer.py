@@ -68,8 +68,7 @@ class LedgerImporter:
         """Replaces the accounts, grants and usage in `old` with those in `new`."""
         ledger, journal = self._engine.economy.ledger, self._engine.journal
         now_ns, minted = self._engine.clock.elapsed_ns, ledger.minted("adopted")
-        for share in old.calls:  # Their holds refer to the accounts.
-            self._remote_calls.put(share, None)
+        self._remote_calls.drop(home)  # Their holds refer to the accounts.
         balances = _changes(old.balances, new.balances)
         ledger.import_balances({local_name(name, home): credits or 0 for name, credits in balances})
         if credits := ledger.minted("adopted") - minted:

@@ -74,7 +74,8 @@ class RemoteCallQueue(PurseOwner):
         charges_energy: bool,
     ) -> None:
         self._ledger, self._scheduler = ledger, scheduler
-        self._payer, self._batch, self._charges_energy = row.payer, row.batch, charges_energy
+        self.payer: Final = row.payer
+        self._batch, self._charges_energy = row.batch, charges_energy
         self.number: Final = number
         self.held = self._reported = NOTHING
         self._limits = LedgerLimits(ledger, row.payer, row.batch)
@@ -102,7 +103,7 @@ class RemoteCallQueue(PurseOwner):
         return self._sent_calls + len(self.calls.in_flight)
 
     def _energy_room(self) -> LimitRoom:
-        free = without_reserve(self._ledger.balance(self._payer), self.held.energy_uj)
+        free = without_reserve(self._ledger.balance(self.payer), self.held.energy_uj)
         return LimitRoom(free, self._own_credits)
 
     def _dollar_room(self) -> int | None:
@@ -113,8 +114,8 @@ class RemoteCallQueue(PurseOwner):
         """Adds to `held`, or subtracts a negative amount."""
         ledger, credits = self._ledger, amount.energy_uj * self._charges_energy
         self.held += Amount(credits, amount.cost_microusd)
-        ledger.held_remotely[self._payer] += credits
-        ledger.daily_limits.held_remotely[self._payer] += amount.cost_microusd
+        ledger.held_remotely[self.payer] += credits
+        ledger.daily_limits.held_remotely[self.payer] += amount.cost_microusd
         ledger.batch_totals.hold_remotely(self._batch, amount.cost_microusd)
 
     def set_in_flight(self, held: Amount, count: int) -> None:
@@ -159,7 +160,7 @@ class RemoteCallQueue(PurseOwner):
             for kind, room in self._limits.remaining_microusd().items()
             if room is not None
         }
-        credits = used.credits + self.held.energy_uj + self._ledger.balance(self._payer)
+        credits = used.credits + self.held.energy_uj + self._ledger.balance(self.payer)
         ceiling = credits if self._charges_energy else None
         return CallAnswer(dict(self._amounts), ceiling, limits, self._limits.take_warning())
 

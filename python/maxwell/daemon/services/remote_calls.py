@@ -63,12 +63,21 @@ class RemoteCallManager:
         for share, row in self._table.load().items():
             self._restore(share, row)
 
-    def put(self, share: str, row: RemoteCallsRow | None) -> None:
-        """Replaces or deletes a share's row, when a ledger moves between nodes."""
-        self._forget(share)
-        if row is not None:
-            self._table[share] = row
-            self._restore(share, row)
+    @property
+    def payers(self) -> dict[str, str]:
+        """The account of each share that has calls."""
+        return {share: one.payer for share, one in {**self._queues, **self._rows}.items()}
+
+    def drop(self, home: str) -> None:
+        """Forgets the calls of a home whose ledger is replaced, or moves to another node."""
+        for share, payer in self.payers.items():
+            if payer.partition("@")[2] == home:
+                self._forget(share)
+
+    def put(self, share: str, row: RemoteCallsRow) -> None:
+        """Adds a row of an imported ledger."""
+        self._table[share] = row
+        self._restore(share, row)
 
     def _restore(self, share: str, row: RemoteCallsRow) -> None:
         self._rows[share] = row

@@ -554,7 +554,9 @@ class RequestDispatcher:
             case messages.ListGrants():
                 return messages.GrantList(self._grants.records())
             case messages.Revoke(grant=grant):
-                return messages.GrantList([self._grants.revoke(grant)])
+                revoked = self._grants.revoke(grant)
+                self._reservations.finish_revoked()
+                return messages.GrantList([revoked])
             case (
                 batch_messages.Reserve()
                 | batch_messages.ExtendGrant()

@@ -97,6 +97,12 @@ class ReservationManager:
             ]
         )
 
+    def finish_revoked(self) -> None:
+        """Charges the calls in flight of the reservations that the operator has revoked."""
+        for share, payer in self._calls.payers.items():
+            if self._find(share) is None:
+                self._calls.finish(share, payer, None)
+
     def _require_home(self, home: str) -> None:
         """Only the holder of the accounts knows that a missing share has been settled."""
         self._accounts.require(f"{DEFAULT_ACCOUNT}@{home}" if home else DEFAULT_ACCOUNT)
