@@ -129,7 +129,7 @@ def test_each_bill_is_paid_and_reported_once(nodes, agents, url, options, home, 
     names = ("delivered", "stored", "adopted")
     with placing_on(worker, [home, worker]):
         for name in names:
-            agents.submit(home, name, "lab", funds=f"{funds_j} J")
+            agents.submit(home, name, "lab", funds=f"{funds_j} J", top_up=False)
             await_start(agents, name)
 
     def finish_without_home(name):
