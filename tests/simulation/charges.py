@@ -46,7 +46,8 @@ def _calls(attempt):
         is_held = attempt.has_crashed and attempt.job.energy_max_uj is not None
         return Bounds(0, attempt.reserved.energy_uj * is_held)
     price = sum(call.price.energy_uj for call in attempt.calls)
-    is_settled = attempt.exit_code is not None and not attempt.has_crashed
+    is_lost = attempt.has_crashed or attempt.node.is_destroyed
+    is_settled = attempt.exit_code is not None and not is_lost
     return Bounds(price, price if is_settled else attempt.reserved.energy_uj)
 
 

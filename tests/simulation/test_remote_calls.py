@@ -228,7 +228,7 @@ async def test_remote_calls_take_turns_at_a_rate_limit_without_holding_funds(wor
 
 @simulated
 async def test_revoked_reservation_ends_its_calls_and_frees_its_account(world):
-    a, _ = await funded_cluster(world, "ab")
+    a, b = await funded_cluster(world, "ab")
     await open_unaudited(a, "lab", "1 kJ")
     await drain(a)
     job = await world.submit(a, "agent", Script((SLOW_CENT,) * 3), kind="carried", account="lab")
@@ -238,4 +238,4 @@ async def test_revoked_reservation_ends_its_calls_and_frees_its_account(world):
     await a.client.ask(requests.close_account("lab"))
     assert ((await world.wait(job)).outcome, job.invoice_microusd) == ("bankrupt", 10_000)
     assert await reported(a) == (12_000, 12_000)
-    world.nats.has_rolled_back = True  # The operator has waived the rest of the bill.
+    b.destroy()  # The invariants then expect no bill for its CPU time.
