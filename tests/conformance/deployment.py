@@ -120,7 +120,8 @@ class Daemon(NodeProcess):
     def await_members(self, *names: str) -> None:
         def have_joined() -> bool:
             listed = json.loads(cli("node", "ls", "--json", "--node", self.state).out or "[]")
-            return {node["name"] for node in listed if node["state"] == "up"} >= set(names)
+            members = {node["name"] for node in listed if node["state"] in ("up", "draining")}
+            return members >= set(names)
 
         await_true(f"{names} have joined", have_joined)
 

@@ -102,6 +102,7 @@ class Node:
         self.note("starts")
         self._is_stopping, self.cells, self.supervisors = False, None, []
         cluster = {"url": "nats://simulated", "name": self.name, "state": str(self.state)}
+        cluster["env_key_file"] = self.world.env_key_file
         state = self._stack.enter_context(closing(StateDirectory(self.state)))
         daemon = Daemon(
             self.config,

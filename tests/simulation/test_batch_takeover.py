@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from maxwell.client import requests
+from maxwell.cluster.core import leases
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.daemon.services import batch_quotas
 from maxwell.daemon.storage import batch_state
 from simulation.machine.programs import Script, Sleep, Write
@@ -20,6 +22,7 @@ from simulation.steps import (
     refused,
     running,
     status_when,
+    stored_rows,
 )
 from simulation.test_batch_tasks import CALL, CENT, FAIL, assert_true_costs, define, results, retry
 
@@ -169,7 +172,7 @@ async def test_retry_on_the_adopter_returns_to_the_home(world, is_finished):
 
 
 @simulated
-async def test_adopted_account_pays_for_a_task_list_that_can_be_killed_at_its_home(world):
+async def test_task_list_of_an_adopted_account_moves_to_its_home(world):
     a, b = await funded_cluster(world, "ab")
     await open_unaudited(a, "lab", "1 kJ")
     a.crash()
@@ -194,6 +197,8 @@ async def test_task_list_can_be_killed_while_its_home_is_down(world):
     a.crash()
     await await_holder(b)
     await world.kill(batch, b)
+    rows = [row for row in stored_rows(world).values() if row.batch]
+    assert all(row.state == "ended" or row.kill_reason is not None for row in rows)
     assert (await world.wait(batch, b)).outcome == "killed"
     await join(a)
     await await_holder(a, b)
@@ -232,3 +237,45 @@ async def test_only_the_latest_finished_lists_are_replicated(world):
         await join(a)
         await await_holder(a, b)
         assert len(await b.client.tasks("old")) == 2
+
+
+@simulated
+async def test_task_list_is_pinned_until_every_node_is_upgraded(world):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(leases, "SCHEMA_VERSION", PAYER_SCHEMA - 1)
+        a, b = await funded_cluster(world, "ab")
+        batch = await world.send(define(world, a, SHORT, 4, kind="module"))
+        status = await world.wait(batch, b)
+    assert (status.exit_code, stored_rows(world).keys() - {"j"}) == (0, set())
+    assert "the batch has --tasks" in status.warnings[0]
+
+
+@simulated
+async def test_adopter_decrypts_the_variables_for_a_retry(world):
+    (world.root / "key").write_text("1a" * 32)
+    (world.root / "key").chmod(0o600)
+    world.env_key_file = str(world.root / "key")
+    a, b = await funded_cluster(world, "ab")
+    await world.wait(await world.send(define(world, a, FAIL, 1, env={"NOTE": "confidential"})))
+    await asyncio.sleep(2)
+    assert b"records/j" in world.replicas()
+    assert b"confidential" not in world.replicas()
+    a.crash()
+    await await_holder(b)
+    kept = await b.client.ask(requests.retry_submission("j"))
+    assert (kept.process["env"]["NOTE"], kept.carry_node) == ("confidential", "a")
+
+
+@simulated
+async def test_longest_list_is_stored_once_and_adopted(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = await world.send(define(world, a, SHORT, 100_000, kind="module", funds="1 J"))
+    sizes = []
+    world.store_listeners.append(lambda _, data: sizes.append(len(data)))
+    await world.until(lambda: len(batch.members) >= 30)
+    assert max(sizes) < 16 << 10
+    a.crash()
+    await await_holder(b)
+    await world.until(lambda: len(batch.members) >= 60)
+    await world.kill(batch, b)
+    assert (await world.wait(batch, b)).batch.succeeded >= 50

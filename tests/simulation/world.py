@@ -62,6 +62,7 @@ class World:
         self.nodes, self.jobs, self.grants = {}, {}, []
         self.trace, self.counts = [], Counter()
         self.store_listeners = []
+        self.env_key_file = ""
         self.audit = Audit(self)
         self.root = self.nats = self._main = self._violation = None
         self._on_note = on_note

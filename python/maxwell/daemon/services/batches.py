@@ -209,6 +209,10 @@ class BatchManager:
         """Returns whether an unfinished batch has this name."""
         return name in self._batches
 
+    def is_portable(self, name: str) -> bool:
+        """Returns whether an unfinished batch, which may be adopted, has cluster jobs."""
+        return name in self._batches and bool(self._batches[name].template.cluster_job)
+
     def waiting_job(self, name: str) -> ProcessEntry | None:
         """Returns a batch's newest job if it is waiting for credits, GPUs or a host limit."""
         if (batch := self._batches.get(name)) is None:

@@ -491,10 +491,7 @@ class RequestDispatcher:
             case messages.Kill(name=name) if name in self._hidden:
                 raise _moved_error(name)
             case messages.Kill(name, reason, cause) if self.batches.is_active(name):
-                is_spread = any(
-                    batch.cluster_job and batch.config.name == name
-                    for batch in self.batches.templates
-                )
+                is_spread = self.batches.is_portable(name)
                 self.batches.cancel(name, Cancellation("killed", reason, cause))
                 return messages.ProcessList([self._find(name)], is_cluster_batch=is_spread)
             case messages.Kill(name, reason, cause):
