@@ -42,13 +42,14 @@ async def test_files_reach_a_node_through_a_small_payload_limit(world, limit, is
     assert not stored_rows(world)["job"].warnings
 
 
+@pytest.mark.parametrize("words", [1, 8])
 @pytest.mark.parametrize("options", [{}, {"count": 2, "parallel": 2}])
 @simulated
-async def test_job_above_the_payload_limit_is_refused(world, options):
+async def test_job_above_the_payload_limit_is_refused(world, options, words):
     world.nats.limit_payload(PAYLOAD_BYTES_MIN)
     (a,) = await funded_cluster(world, "a")
     with refused("MX1006", "max_payload"):
-        await world.submit(a, "job", SHORT, args=["job", "x" * 40_000], **options)
+        await world.submit(a, "job", SHORT, args=["job", *["x" * 40_000] * words], **options)
     assert not stored_rows(world)
 
 

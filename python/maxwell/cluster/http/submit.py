@@ -35,6 +35,7 @@ from maxwell.cluster.jobs.spec import (
 )
 from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
+from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusions import directory_patterns, requested_patterns
@@ -324,6 +325,7 @@ class SubmissionRouter:
             vm=vm,
             made_at=self._member.clock.utc_text(),
         )
+        check_new_job(row, self._member.relay.payload_bytes_max)
         if len(msgspec.json.encode([row.work, *carried.excluded])) > SPEC_BYTES_MAX:
             raise ConfigError(
                 f"job {row.name!r}: arguments and environment exceed {SPEC_BYTES_MAX >> 10} KiB",

@@ -22,7 +22,6 @@ from maxwell.cluster.jobs.peer_files import (
     digests_of,
 )
 from maxwell.cluster.jobs.result_delivery import ResultDelivery
-from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
 
@@ -114,11 +113,7 @@ class JobFiles:
         """Copies the files of a new job or batch to a peer, so that it survives this node.
 
         Returns the row, with a warning if no peer has stored them.
-
-        Raises:
-            ConfigError: MX1006 if NATS could not store the row itself.
         """
-        check_new_job(row, self._member.relay.payload_bytes_max)
         try:
             await self._replicate(row, digests_of(row))
         except MaxwellError as error:
