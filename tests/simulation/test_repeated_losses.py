@@ -1,9 +1,10 @@
-"""A job that is lost again and again restarts ever more slowly."""
+"""A job that is lost, or a service that exits, again and again restarts ever more slowly."""
 
 import asyncio
 
 import pytest
 
+from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import IDLE, why
 
@@ -38,3 +39,14 @@ async def test_backoff_is_explained_and_ends_after_a_stable_run(world):
     await asyncio.sleep(1)
     assert len(job.attempts) == count + 1
     assert not (await world.status(job)).warnings
+
+
+@pytest.mark.parametrize("exit_code", [0, 1])
+@simulated
+async def test_service_that_exits_at_once_backs_off(world, exit_code):
+    a, _ = await world.cluster("a", "b")
+    script = Script((Sleep(0.1),), exit_codes=(exit_code,))
+    job = await world.submit(a, "service", script, kind="carried", restart="always")
+    await asyncio.sleep(20)
+    assert 3 < len(job.attempts) <= 10
+    assert "in a row ended" in await why(job, a)

@@ -65,9 +65,10 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
 
 
 def loss_warnings(row: JobRow) -> tuple[str, ...]:
-    """Returns a warning if a job's restarts are being delayed because it keeps getting lost."""
+    """Returns a warning if a job's restarts are being delayed because its attempts are short."""
     if row.losses < 2 or row.state == "ended":
         return ()
+    ended = "ended" if row.restart == "always" else "were lost"
     return (
         f"{row.losses} attempts in a row were lost soon after they had started, so this one was "
         f"delayed by {loss_delay_ns(row.losses) / NS_PER_S:g} s",

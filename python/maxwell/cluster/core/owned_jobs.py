@@ -316,7 +316,9 @@ class OwnedJobs:
 def _losses(row: JobRow, attempt: LocalAttempt) -> int:
     """Returns `JobRow.losses` after an attempt. A move or an orderly shutdown is not a loss."""
     ended = exit_record_of(attempt.exit_record)
-    if not attempt.is_lost or attempt.is_stopping or (ended and ended.cause == "node_shutdown"):
+    if attempt.is_stopping or (ended and ended.cause == "node_shutdown"):
+        return 0
+    if not attempt.is_lost and row.restart != "always":
         return 0
     run_ns = 0 if ended is None else ended.age_ms * 1_000_000 - row.retry_delay_ns
     return 0 if run_ns >= BACKOFF_RESET_NS else row.losses + 1

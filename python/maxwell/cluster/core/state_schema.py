@@ -302,7 +302,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     kill_reason: str | None = None
     """Set once a kill is stored, after which no further attempt starts."""
     losses: int = 0
-    """The number of attempts in a row that were lost soon after they had started."""
+    """How many attempts in a row were soon lost or, with `restart = "always"`, soon ended."""
     providers: tuple[str, ...] = ()
     """The model providers that a node must have configured to run the job."""
 
