@@ -159,6 +159,41 @@ async def test_results_wait_for_a_disk_that_is_briefly_full(world):
 
 
 @simulated
+async def test_results_arrive_once_a_disk_that_stayed_full_has_room(world):
+    a, b = await funded_cluster(world, "ab")
+    async with drained(a):
+        job = await world.submit(a, "job", Script((Sleep(2), Write("out"))), **CARRIED)
+        await world.running(job)
+    a.disk.is_on_reserve = True
+    status = await world.wait(job, via=b)
+    assert (status.outcome, status.cause) == ("lost", "results_missing")
+    a.disk.is_on_reserve = False
+    await await_recovery(b)
+    assert (await world.wait(job, via=b)).outcome == "finished"
+    assert (world.root / "work/out").read_text()
+    assert status.reason == "results not delivered: node a cannot write to its disk"
+
+
+@simulated
+async def test_batch_is_corrected_once_a_disk_that_stayed_full_has_room(world):
+    a, b = await funded_cluster(world, "ab")
+    script = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
+    async with drained(a):
+        batch = await world.submit(a, "many", script, count=6, parallel=2, **CARRIED)
+        await world.until(lambda: batch.members)
+        await asyncio.sleep(1)
+    a.disk.is_on_reserve = True
+    await await_holder(b)
+    assert (await world.wait(batch, via=b)).batch.failures == {"results_missing": 6}
+    a.disk.is_on_reserve = False
+    await await_recovery(b)
+    await await_holder(a, b)
+    status = await world.wait(batch)
+    assert (status.exit_code, status.batch.succeeded) == (0, 6)
+    assert len(list(world.root.glob("work/out*"))) == 6
+
+
+@simulated
 async def test_node_that_cannot_start_jobs_steps_aside_and_returns(world):
     a, b = await funded_cluster(world, "ab")
     (b.state / "jobs").touch()

@@ -70,7 +70,7 @@ def loss_warnings(row: JobRow) -> tuple[str, ...]:
         return ()
     ended = "ended" if row.restart == "always" else "were lost"
     return (
-        f"{row.losses} attempts in a row were lost soon after they had started, so this one was "
+        f"{row.losses} attempts in a row {ended} soon after they had started, so this one was "
         f"delayed by {loss_delay_ns(row.losses) / NS_PER_S:g} s",
     )
 
@@ -242,7 +242,7 @@ def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
 
 
 def awaited_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
-    """Returns a node that is down, and without which a job's outcome is not final."""
+    """Returns a node that is down or full, and without which a job's outcome is not final."""
     if row.state == "ended":
         return _blocking_node(row, is_up) if row.folder_at and row.folder != row.sent else ""
     is_lost = row.state != "waiting" and row.awaits_its_node and not is_up(row.node)
@@ -250,8 +250,8 @@ def awaited_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
 
 
 def _blocking_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
-    """Returns a node that is down, and without which a job's results cannot be delivered."""
-    if not is_up(row.directory_node):
+    """Returns a node that is down or full, and without which results cannot be delivered."""
+    if row.awaits_space or not is_up(row.directory_node):
         return row.directory_node
     nodes = result_nodes(row)
     return "" if row.folder == row.sent or any(map(is_up, nodes)) else nodes[0]
@@ -264,7 +264,8 @@ def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool
     if (ended := exit_record_of(row.ending)) is not None and ended.cause == "results_missing":
         process = _without_results(process, ended.reason or "")
     if row.folder_at and row.folder != row.sent and (node := _blocking_node(row, is_up)):
-        reason = f"results not delivered: node {node} is down"
+        problem = "cannot write to its disk" if is_up(node) else "is down"
+        reason = f"results not delivered: node {node} {problem}"
         holders = [*filter(is_up, result_nodes(row))] or result_nodes(row)
         kept = (
             f"until node {node} returns, the results are kept on node {' and node '.join(holders)} "

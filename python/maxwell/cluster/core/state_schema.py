@@ -305,6 +305,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """How many attempts in a row were soon lost or, with `restart = "always"`, soon ended."""
     providers: tuple[str, ...] = ()
     """The model providers that a node must have configured to run the job."""
+    awaits_space: bool = False
+    """Whether the results wait until `directory_node` can write to its disk again."""
 
     @property
     def is_placeholder(self) -> bool:

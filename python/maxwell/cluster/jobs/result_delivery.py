@@ -34,7 +34,7 @@ BUSY_POLL_INTERVAL_S: Final = 0.05
 """Used while a batch runs, because each job holds its slot until its results are delivered."""
 RETRY_MS: Final = 2_000
 SPACE_WAIT_MS: Final = 60_000
-"""Results wait for space until the disk has been full for this long. Then a peer keeps them."""
+"""Once the disk has been full for this long, clients and batches stop waiting for results."""
 
 
 class SavedResults(NamedTuple):
@@ -129,10 +129,11 @@ class ResultDelivery:
             for id_, row in ended.items():
                 if id_ in self._finished or id_ in self._retry_at_ms:
                     continue
-                if row.directory_node == member.name:
+                if row.directory_node != member.name:
+                    if self._must_close(row):
+                        await self._abandon(row, f"node {row.directory_node} was removed")
+                elif not (row.awaits_space and member.reconciler.health.has_storage_problem):
                     await self._write_back(row)
-                elif self._must_close(row):
-                    await self._abandon(row, f"node {row.directory_node} was removed")
 
     def _must_close(self, row: JobRow) -> bool:
         """Returns whether this node must end a delivery for which waiting has no use."""
@@ -148,13 +149,14 @@ class ResultDelivery:
             delivery = Delivery([]) if row.folder == row.sent else await self._deliver(row)
         except Exception as cause:
             error = as_job_error(cause)
-            if self._awaits_space() or (error.code == UNREACHABLE and await self._may_arrive(row)):
+            if await self._defer_if_full(row):
+                return
+            if error.code == UNREACHABLE and await self._may_arrive(row):
                 self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
             else:
                 await self._abandon(row, error.message)
             return
-        if delivery.error and self._awaits_space():
-            self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
+        if delivery.error and await self._defer_if_full(row):
             return
         if delivery.error and not delivery.is_kept:
             delivery.warnings.extend(await self._keep(row))
@@ -178,17 +180,22 @@ class ResultDelivery:
             await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)
             return await asyncio.to_thread(write)
         # The job's directory may be on another disk than the node's state.
-        await member.check_health()
         with tempfile.TemporaryDirectory(prefix="maxwell-results-") as spare:
             store = UploadStore(Path(spare, UPLOADS_DIR), member.clock)
             await member.files.with_store(store).fetch([row.folder], sources, is_exhaustive=False)
             return await asyncio.to_thread(write, store=store)
 
-    def _awaits_space(self) -> bool:
-        """Returns whether this node's disk is full, and may soon have room again."""
-        health = self._member.reconciler.health
-        is_recent = health.problem_ms(self._member.now_ms()) < SPACE_WAIT_MS
-        return health.has_storage_problem and is_recent
+    async def _defer_if_full(self, row: JobRow) -> bool:
+        """Returns whether this node's disk is full, in which case the delivery is repeated."""
+        member, health = self._member, self._member.reconciler.health
+        await member.check_health()
+        if not health.has_storage_problem:
+            return False
+        self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
+        if health.problem_ms(member.now_ms()) >= SPACE_WAIT_MS:
+            member.reconciler.amend(row.name, row.id, partial(replace, awaits_space=True))
+            member.wake()
+        return True
 
     async def _may_arrive(self, row: JobRow) -> bool:
         """Returns whether a peer has a job's results, or may have them when it returns."""
@@ -250,4 +257,4 @@ def _closed(add_warnings: Amendment, error: str, row: JobRow) -> JobRow:
     if not row.folder_at:
         return row
     ending = with_missing_results(row.ending, error)
-    return add_warnings(replace(row, folder_at="", ending=ending))
+    return add_warnings(replace(row, folder_at="", awaits_space=False, ending=ending))
