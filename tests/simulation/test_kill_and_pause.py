@@ -6,6 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from maxwell.client import requests
+from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.member import Member
 from simulation.machine.programs import Script
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -220,3 +222,23 @@ async def test_kill_of_a_batch_includes_a_job_that_it_has_counted_as_lost(world)
     world.nats.heal("b")
     await asyncio.sleep(30)
     assert running(world) == {}
+
+
+@simulated
+async def test_batch_row_that_lands_after_the_kill_does_not_run(world, monkeypatch):
+    async def time_out(member, action):
+        if isinstance(action, WriteJob) and action.row.batch and not action.last:
+            held.append((member, action))
+            return None
+        return await write(member, action)
+
+    a, _ = await world.cluster("a", "b")
+    held, write = [], Member.write
+    monkeypatch.setattr(Member, "write", time_out)
+    batch = await world.submit(a, "many", IDLE, kind="carried", count=3, parallel=1)
+    await asyncio.sleep(15)
+    await world.kill(batch)
+    member, late = held[0]
+    await write(member, late)
+    await asyncio.sleep(20)
+    assert (running(world), stored_rows(world)[late.row.name].state) == ({}, "ended")

@@ -388,6 +388,8 @@ class BatchSubmitter:
                 self._exit(job, problem=error.message)
                 return
             if job.is_stored or not (share := await self._fund(job)):
+                if job.may_exist:  # A write that timed out could still create its row.
+                    member.reconciler.withdraw(job.id)
                 self._exit(job)
                 return
             job.may_exist = True
