@@ -156,7 +156,7 @@ def run_case(case: str, options: Namespace) -> None:
         for column in ("model_cost_microusd", "unconfirmed_microusd")
     )
     # Every other job must have been stopped by the limit.
-    stopped = sum(n for why, n in status.batch.failures.items() if "USD/day" in why)
+    stopped = sum(n for why, n in status.batch.failures.items() if "daily limit" in why)
     results = min(status.batch.succeeded, len(finished)) + stopped
     name, more = (
         f"node_loss.{case}",

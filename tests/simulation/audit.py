@@ -1,5 +1,6 @@
 """The invariants. They compare Maxwell's state and answers with what really happened."""
 
+import re
 from collections import Counter, defaultdict
 
 from maxwell.audit.run import audit_folder
@@ -15,6 +16,8 @@ from simulation.charges import Bounds
 from simulation.machine.host import MEMORY_BYTES
 
 DAY_S = 86_400
+BLOCKED = re.compile(r'"blocker":"\w')
+"""A batch can count a job as failed if a shared limit has refused its last call."""
 
 
 class Audit:
@@ -248,7 +251,7 @@ class Audit:
             )
             job.stored_result = result
             job.has_stored_success = '"outcome":"finished"' in row.ending and (
-                '"exit_code":0' in row.ending
+                '"exit_code":0' in row.ending and not BLOCKED.search(row.ending)
             )
         if not (row.superseded_on or self._world.nats.has_rolled_back):
             self._check_row(row, sender)

@@ -396,7 +396,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     home_share: str = ""
     """The share on `home_node` that pays for model calls; empty if that node is too old."""
     has_home_limit: bool = False
-    """Whether `home_account` had a daily limit when the job was submitted."""
+    """Whether `home_account` had a daily limit when the process started."""
     reserved_uj: int | None = None
     """The credits that `home_account` has reserved for funds and top-ups; None if unlimited."""
     job_id: str = ""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import astuple, replace
 
+from maxwell.gateway.call_approvals import ask_for
 from maxwell.gateway.concurrent_shares import COST, ENERGY, Concurrency, fits, scaled_down
 from maxwell.gateway.shared_limits import Ticket
 from maxwell.records.energy_cost_pair import NOTHING, Amount
@@ -142,6 +143,7 @@ class CallAdmission:
                 # Other requests are repeated with a tighter bound.
                 outcome, may_wait = _Wait(), request.mode == "final"
                 self.needs_retry |= may_wait
+                self._give_back(request)
             elif request.purse in blocked:
                 outcome = _Wait()
             elif purse is not None:
@@ -212,6 +214,13 @@ class CallAdmission:
         self._publish_totals()
         return overrun
 
+    def from_payer(self, purse: Purse, amount: Amount) -> Amount:
+        """Returns the part of an amount that no sub-budget has reserved in advance."""
+        units = enumerate(astuple(amount))
+        return Amount(
+            *(n if self._draws_on_root(purse, dimension) else 0 for dimension, n in units)
+        )
+
     def set_external(self, held: Amount, count: int) -> None:
         """Replaces the totals of the job's calls that are in flight on another node."""
         change, self._external = held - self._external[0], (held, count)
@@ -222,8 +231,7 @@ class CallAdmission:
         """Forgets a request that is `waiting`."""
         self._remove(request)
         self._since_ns.pop(request.id, None)
-        if self._end_approval(request.id)[0] is not None:
-            self._return_turn(request)
+        self._give_back(request)
 
     def drop_waiting(self) -> None:
         """Forgets the requests that have no answer."""
@@ -245,6 +253,11 @@ class CallAdmission:
 
     def _end_approval(self, number: int) -> tuple[Clearance | None, int]:
         return (None, 0) if self.approvals is None else self.approvals.forget(number)
+
+    def _give_back(self, request: Reserve) -> None:
+        """Releases what a request has obtained from its payer and its rate limit."""
+        if self._end_approval(request.id)[0] is not None:
+            self._return_turn(request)
 
     def _return_turn(self, request: Reserve) -> None:
         """Ends a call that has taken its turn at a rate limit, but is not sent."""
@@ -347,12 +360,9 @@ class CallAdmission:
         """Returns the part of `amount` that the payer has approved, and asks it if necessary."""
         approvals, purse = self.approvals, self._purses[request.purse]
         assert approvals is not None
-        has_energy = not self._draws_on_root(purse, ENERGY)
         if request.id in approvals.answers:
             approved = approvals.take(request.id, now_ns)
-            return approved and (
-                replace(approved, energy_uj=amount.energy_uj) if has_energy else approved
-            )
+            return approved and approved + amount - self.from_payer(purse, amount)
         if request.id in approvals.asked:
             return _Wait(is_remote=True)
         own = [
@@ -367,9 +377,9 @@ class CallAdmission:
             if shortage := self.turns.shortage(request, now_ns):
                 return _Wait(shortage=shortage)
             approvals.turns[request.id] = self.turns.on_reserved(request, now_ns)
-        approvals.ask(
-            request, scaled_down(amount, request.least, own), now_ns, has_energy=has_energy
-        )
+        most = self.from_payer(purse, scaled_down(amount, request.least, own))
+        may_wait = request.mode != "immediate" or request.id in approvals.vetted
+        approvals.ask(ask_for(request, most, may_wait=may_wait), now_ns)
         return _Wait(is_remote=True)
 
     def _wait(

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import astuple
+
 from maxwell.records.call_approvals import CallAsk
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 
@@ -30,7 +32,7 @@ class Approvals:
     """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        self._on_change = on_change
+        self.on_change: Final = on_change
         self.asked: Final[dict[int, CallAsk]] = {}
         self.answers: Final[dict[int, Amount | None]] = {}
         self.vetted: Final[set[int]] = set()
@@ -44,18 +46,10 @@ class Approvals:
         """The funds that were approved, and that no call has reserved yet."""
         return sum(filter(None, self.answers.values()), NOTHING)
 
-    def ask(self, request: Reserve, most: Amount, now_ns: int, *, has_energy: bool) -> None:
-        """Asks for up to `most`. `has_energy` means that a sub-budget already holds the energy."""
-
-        def part(amount: Amount) -> Amount:
-            energy_uj = 0 if has_energy else min(amount.energy_uj, most.energy_uj)
-            return Amount(energy_uj, min(amount.cost_microusd, most.cost_microusd))
-
-        may_wait = request.mode != "immediate" or request.id in self.vetted
-        enough = None if request.enough is None else part(request.enough)
-        ask = CallAsk(request.id, part(most), part(request.least), enough, may_wait)
-        self.asked[request.id], self._asked_ns[request.id] = ask, now_ns
-        self._on_change()
+    def ask(self, ask: CallAsk, now_ns: int) -> None:
+        """Has a request sent with the next report."""
+        self.asked[ask.id], self._asked_ns[ask.id] = ask, now_ns
+        self.on_change()
 
     def on_answer(self, sent: Iterable[CallAsk], amounts: Mapping[int, Amount | None]) -> None:
         """Records the payer's reply to the requests that were `sent`."""
@@ -76,5 +70,15 @@ class Approvals:
         self.vetted.discard(number)
         self._asked_ns.pop(number, None)
         if any([self.asked.pop(number, None), self.answers.pop(number, None)]):
-            self._on_change()
+            self.on_change()
         return self.turns.pop(number, None), self._round_trips_ns.pop(number, 0)
+
+
+def ask_for(request: Reserve, most: Amount, *, may_wait: bool) -> CallAsk:
+    """Returns the request for up to `most` of a call's funds."""
+
+    def part(amount: Amount) -> Amount:
+        return Amount(*map(min, astuple(amount), astuple(most)))
+
+    enough = None if request.enough is None else part(request.enough)
+    return CallAsk(request.id, most, part(request.least), enough, may_wait)

@@ -48,18 +48,19 @@ from maxwell.gateway.providers import BEDROCK, OPENAI
 from maxwell.gateway.scheduling.job_calls import JobCalls
 from maxwell.gateway.stream_cancellation import cancelling_providers
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
-from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.call_approvals import CallAsk
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.gateway.budget import Purse
+    from maxwell.gateway.call_approvals import Approvals
     from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.gateway.rate_limit_ipc import Answer
     from maxwell.gateway.scheduling.queued_call import CallBidder
     from maxwell.gateway.scheduling.scheduler import RateScheduler
-    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import ModelBill
 
 SUB_BUDGETS_MAX: Final = 1_000
@@ -116,6 +117,8 @@ class Gateway:
         self.process: Final = process
         self._purses: dict[int, Purse] = {0: purse}
         self._sub_budget_keys: dict[int, Split] = {}
+        self._unapproved: dict[int, Split] = {}
+        """The sub-budgets that wait for a payer on another node, by request ID."""
         self._tariff = tariff
         self._read_timeout_s = read_timeout_s
         self._wait_max_s = wait_max_s
@@ -332,6 +335,8 @@ class Gateway:
     def _drop_waiting(self) -> None:
         """Cancels, free of charge, the calls that were never sent to a provider."""
         self.calls.drop_waiting()
+        while self._unapproved and self.calls.approvals is not None:
+            self.calls.approvals.forget(self._unapproved.popitem()[0])
         while self._uncommitted:
             number, _ = self._uncommitted.popitem()
             if held := self.calls.in_flight.get(
@@ -381,12 +386,14 @@ class Gateway:
             case Refused(call=call):
                 self._record_step(CallStep("refused", 0, 0, call, NOTHING))
             case Split() as request:
-                self._create_sub_budget(request)
+                self._request_sub_budget(request)
             case Join(purse=number):
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
                 del self._sub_budget_keys[number]
                 self.calls.forget_if_closed(number)
+                if self.calls.approvals is not None:
+                    self.calls.approvals.on_change()
             case _:
                 raise AssertionError(f"BUG: unexpected message {message!r}")
 
@@ -415,10 +422,26 @@ class Gateway:
         self._record_step(step)
         self._send(Granted(request_id, None, left, reason=self._owner.explain(step)))
 
-    def _create_sub_budget(self, request: Split) -> None:
+    def _request_sub_budget(self, request: Split) -> None:
+        approvals, parent = self.calls.approvals, self._purses.get(request.purse)
+        if approvals is None or parent is None:
+            self._create_sub_budget(request)
+            return
+        wanted = Amount(request.energy_uj or 0, request.cost_microusd or 0)
+        wanted, self._unapproved[request.id] = self.calls.from_payer(parent, wanted), request
+        ask = CallAsk(request.id, wanted, wanted, None, may_wait=False)
+        approvals.ask(ask, self.process.clock.monotonic_ns())
+
+    def _create_approved_sub_budgets(self, approvals: Approvals) -> None:
+        for number in self._unapproved.keys() & approvals.answers.keys():
+            is_denied = approvals.answers[number] is None
+            approvals.forget(number)
+            self._create_sub_budget(self._unapproved.pop(number), is_denied=is_denied)
+
+    def _create_sub_budget(self, request: Split, *, is_denied: bool = False) -> None:
         parent = self._purses.get(request.purse)
         sub_budget = None
-        if parent is not None and len(self._purses) <= SUB_BUDGETS_MAX:
+        if parent is not None and len(self._purses) <= SUB_BUDGETS_MAX and not is_denied:
             sub_budget = parent.part(request.energy_uj, request.cost_microusd)
         if parent is None or sub_budget is None:
             self._send(Granted(request.id, None, available(parent)))
@@ -430,6 +453,8 @@ class Gateway:
 
     def _serve_waiting(self) -> None:
         """Answers the requests that need not wait, once earlier reservations are committed."""
+        if self._unapproved and self.calls.approvals is not None:
+            self._create_approved_sub_budgets(self.calls.approvals)
         if self._release_committed() and self.calls.waiting:
             self._decide()
         for request, _, left, delay_ns, clearance in self.calls.take_overdue():

@@ -298,7 +298,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
     has_daily_limit: bool = False
-    """Whether its account had a daily limit when the row was created."""
+    """Whether its account has a daily limit, so that its models need a price."""
     kill_reason: str | None = None
     """Set once a kill is stored, after which no further attempt starts."""
     losses: int = 0

@@ -14,7 +14,7 @@ from maxwell.api import models as api
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
 from maxwell.cluster.http.account_home_lookup import home_down_error
-from maxwell.cluster.http.daily_limits import check_can_limit
+from maxwell.cluster.http.daily_limits import announce_limit, check_can_limit
 from maxwell.daemon.http.grant_auth import read_grant_terms
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.http.routes import ROUTES
@@ -138,12 +138,13 @@ class AccountHandlers:
     async def _limit(self, request: Request, node: str, name: str) -> Response:
         body = await read_json_body(request, api.AccountLimit)
         operation = messages.LimitAccount(name, read_daily_limit(body.spend_max))
-        if operation.daily_microusd is not None:
-            account, _, home = name.partition("@")
+        account, _, home = name.partition("@")
+        if is_limited := operation.daily_microusd is not None:
             check_can_limit(self._member, home or node, account)
-        return json_response(
-            await self._apply(node, operation, requests.limit_account(name, body.spend_max))
-        )
+        limited = await self._apply(node, operation, requests.limit_account(name, body.spend_max))
+        if node == self._member.name:
+            announce_limit(self._member, home or node, account, is_limited=is_limited)
+        return json_response(limited)
 
     async def close_account(self, request: Request) -> Response:
         node, name = await self._homes.of_account(request.path_params["name"])

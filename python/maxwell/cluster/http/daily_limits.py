@@ -1,12 +1,15 @@
-"""Keeps the commands under a daily limit or a batch's total on their home node, in a mixed cluster.
+"""Applies a daily limit or a batch's total to the commands that may run on other nodes.
 
-Nodes before `PAYER_SCHEMA` do not ask the home node before a model call. Modules call no hosted
-models, so they may run anywhere.
+Nodes before `PAYER_SCHEMA` do not ask the home node before a model call, so a mixed cluster pins
+those commands. Modules call no hosted models, so they may run anywhere.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.errors import ConfigError, NodeError
@@ -38,6 +41,15 @@ def check_can_limit(member: Member, home: str, account: str) -> None:
                 code="MX2005",
                 hint="wait for the job to exit, or stop it with `maxwell kill`",
             )
+
+
+def announce_limit(member: Member, home: str, account: str, *, is_limited: bool) -> None:
+    """Tells the next attempts of an account's commands whether it has a daily limit."""
+    for row in member.reconciler.unsettled.values():
+        is_affected = (row.home, row.account) == (home, account) and row.folder
+        if is_affected and row.schema >= PAYER_SCHEMA and row.has_daily_limit != is_limited:
+            member.reconciler.amend(row.name, row.id, partial(replace, has_daily_limit=is_limited))
+    member.wake()
 
 
 def stays_home_text(limit: str, home: str) -> str:

@@ -148,5 +148,6 @@ def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica)
             if plus != minus:
                 row.add(a - b for a, b in zip(plus.counters, minus.counters, strict=True))
                 row.basic_income_credits += plus.basic_income_credits - minus.basic_income_credits
+        row.unconfirmed_microusd = max(0, row.unconfirmed_microusd)  # Release 0.2 drops it.
         if key in ours.usage or any(row.counters) or row.basic_income_credits:
             merged.usage[key] = row

@@ -102,6 +102,11 @@ class RemoteCallQueue(PurseOwner):
         """The number of calls that may have been sent."""
         return self._sent_calls + len(self.calls.in_flight)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the attempt holds nothing, and waits for nothing."""
+        return self.held == NOTHING and not (self.in_flight or self.calls.waiting)
+
     def _energy_room(self) -> LimitRoom:
         free = without_reserve(self._ledger.balance(self.payer), self.held.energy_uj)
         return LimitRoom(free, self._own_credits)

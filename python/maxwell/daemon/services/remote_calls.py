@@ -146,17 +146,16 @@ class RemoteCallManager:
         if not self._heard or now_s - self._checked_s < _CHECK_INTERVAL_S:
             return
         self._checked_s = now_s
-        for share in [
-            share for share, (at_s, _) in self._heard.items() if now_s - at_s > SILENCE_S
-        ]:
-            self._close_queue(share)
-            if (row := self._rows.get(share)) and (row.in_flight or row.held != NOTHING):
-                self._rows[share] = self._table[share] = self._write_off(row)
+        for share, (heard_s, _) in list(self._heard.items()):
+            if now_s - heard_s > SILENCE_S and not self._queues[share].is_idle:
+                self._close_queue(share)
+                if (row := self._rows.get(share)) and (row.in_flight or row.held != NOTHING):
+                    self._rows[share] = self._table[share] = self._write_off(row)
 
     def _write_off(self, row: RemoteCallsRow) -> RemoteCallsRow:
         """Charges the dollars of calls in flight. Their credits stay held until the bill."""
         cost = row.held.cost_microusd
-        self._record(row, CallUsage(row.in_flight, cost, cost), counts_today=True)
+        self._record(row, CallUsage(row.in_flight, cost, cost))
         self._ledger.held_remotely[row.payer] += row.held.energy_uj
         return replace(row, lost_day=self._today())
 
@@ -164,8 +163,12 @@ class RemoteCallManager:
         """Undoes `_write_off`, because the attempt's node has reported after all."""
         if row.lost_day is None:
             return row
-        cost, is_today = row.held.cost_microusd, row.lost_day == self._today()
-        self._record(row, CallUsage(-row.in_flight, -cost, -cost), counts_today=is_today)
+        cost = row.held.cost_microusd
+        self._record(
+            row,
+            CallUsage(-row.in_flight, -cost, -cost),
+            days_ago=max(0, self._today() - row.lost_day),
+        )
         self._ledger.held_remotely[row.payer] -= row.held.energy_uj
         return replace(row, lost_day=None, held=NOTHING, in_flight=0)
 
@@ -174,18 +177,20 @@ class RemoteCallManager:
         if (used := CallUsage(*map(max, astuple(used), astuple(row.used)))) == row.used:
             return row
         added = CallUsage(*(a - b for a, b in zip(astuple(used), astuple(row.used), strict=True)))
-        credits = min(added.credits, self._ledger.balance(row.payer)) * self._charges_energy
-        self._ledger.expire(row.payer, credits)
-        self._record(row, replace(added, credits=credits), counts_today=True)
+        ledger = self._ledger
+        available = max(0, ledger.held(row.payer) - ledger.withheld[row.payer])
+        credits = min(added.credits, available) * self._charges_energy
+        ledger.expire(row.payer, credits)
+        self._record(row, replace(added, credits=credits))
         return replace(row, used=used)
 
-    def _record(self, row: RemoteCallsRow, added: CallUsage, *, counts_today: bool) -> None:
+    def _record(self, row: RemoteCallsRow, added: CallUsage, *, days_ago: int = 0) -> None:
         daily, totals, cost = (
             self._ledger.daily_limits,
             self._ledger.batch_totals,
             added.cost_microusd,
         )
-        if counts_today:
+        if not days_ago:
             daily.reserve(row.payer, cost)
             daily.spend(row.payer, cost)
         totals.reserve(row.batch, cost)
@@ -196,7 +201,7 @@ class RemoteCallManager:
             model_cost_microusd=cost,
             unconfirmed_microusd=added.unconfirmed_microusd,
         )
-        self._usage.record_bill(row.payer, used)
+        self._usage.record_bill(row.payer, used, days_ago=days_ago)
 
     def _today(self) -> int:
         return int(self._ledger.daily_limits.clock()) // DAY_S

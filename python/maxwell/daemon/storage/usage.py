@@ -7,7 +7,7 @@ crash recovery counts the remainder exactly once.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from operator import add, neg, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -24,7 +24,6 @@ from maxwell.grants.token import grant_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-    from datetime import date
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.database import Store
@@ -150,14 +149,22 @@ class UsageTracker:
         if before != _ZERO:
             self._add_to_active(reporting_account(record.account), map(neg, before))
 
-    def record_bill(self, account: str, used: Used) -> None:
-        """Counts a job that ran on another node. Call in the transaction that pays its bill."""
-        if any(used.counters):
-            self._roll_over_day()
+    def record_bill(self, account: str, used: Used, *, days_ago: int = 0) -> None:
+        """Counts usage on another node. Call in the transaction that pays for it."""
+        if not any(used.counters):
+            return
+        self._roll_over_day()
+        day = date.fromisoformat(self.day) - timedelta(days_ago)
+        key = usage_key(day.isoformat(), reporting_account(account))
+        if not days_ago:
             self._add(reporting_account(account), used.counters)
-            key = usage_key(self.day, reporting_account(account))
-            billed = self.billed[key] = self._billed.setdefault(key, UsageRow())
-            billed.add(used.counters)
+        elif (row := self.days.get(key)) is None:
+            return
+        else:
+            row.add(used.counters)
+            self.days[key] = row
+        billed = self.billed[key] = self._billed.setdefault(key, UsageRow())
+        billed.add(used.counters)
 
     @property
     def day(self) -> str:

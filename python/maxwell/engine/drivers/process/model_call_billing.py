@@ -183,7 +183,7 @@ class ModelCalls(PurseOwner):
         if self._entry.config.home_share and isinstance(
             limits := self.dollars.limits, RemoteLimits
         ):
-            funds = self.energy, limits
+            funds = self.energy, self.dollars, limits
             self._payer = RemotePayer(
                 scheduler.reports, self._entry, self.gateway, funds, self._warn
             )

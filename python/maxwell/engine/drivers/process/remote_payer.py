@@ -18,12 +18,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.drivers.process.model_call_funds import CallEnergy
+    from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy
     from maxwell.gateway.handle import Gateway
     from maxwell.market.payer_limits import RemoteLimits
 
 RETRY_NS: Final = NS_PER_S // 4
-"""The interval between reports while a call waits for funds or the payer is unreachable."""
+RETRY_NS_MAX: Final = NS_PER_S
+"""The intervals between reports while a call waits for funds or the payer is unreachable."""
+NOTICE_NS: Final = 5 * NS_PER_S
 KEEPALIVE_NS: Final = 5 * NS_PER_S
 """The same while calls are in flight, which the payer would otherwise charge as unconfirmed."""
 LOST_NS: Final = 30 * NS_PER_S
@@ -74,17 +76,20 @@ class RemotePayer:
         reports: PayerReports,
         entry: ProcessEntry,
         gateway: Gateway,
-        funds: tuple[CallEnergy, RemoteLimits],
+        funds: tuple[CallEnergy, CallDollars, RemoteLimits],
         warn: Callable[[str], None],
     ) -> None:
         self._reports, self._entry, self._gateway, self._warn = reports, entry, gateway, warn
-        self._energy, self._limits = funds
+        self._energy, self._dollars, self._limits = funds
         self._approvals = gateway.calls.approvals = Approvals(self.on_change)
         self._version = entry.number << 32  # A VM that outlives the daemon keeps its share.
         self._sent: CallReport | None = None
         self._is_changed = False
         self._due_ns: int | None = None
+        self._retry_ns = RETRY_NS
+        self._unreachable_ns: int | None = None
         reports.payers[entry.number] = self
+        self.on_change()  # The job's part of a limit must not depend on who calls first.
 
     def on_change(self) -> None:
         """Has a report sent as soon as none is outstanding."""
@@ -103,8 +108,7 @@ class RemotePayer:
     def _report(self) -> CallReport:
         self._version += 1
         config, bill, energy = self._entry.config, total(self._entry.models), self._energy
-        calls, unused = self._gateway.calls.in_flight.values(), self._approvals.unused
-        held_microusd = sum(call.funds.amount.cost_microusd for call in calls)
+        held = Amount(energy.outside_purse - energy.outside_spent, self._dollars.reserved)
         asks = tuple(self._approvals.asked.values())
         return CallReport(
             share=config.home_share,
@@ -113,8 +117,8 @@ class RemotePayer:
             used=CallUsage(
                 bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, energy.outside_spent
             ),
-            held=Amount(energy.outside_purse - energy.outside_spent, held_microusd) + unused,
-            in_flight=len(calls) + len(self._approvals.answers),
+            held=held + self._approvals.unused,
+            in_flight=len(self._gateway.calls.in_flight) + len(self._approvals.answers),
             own_credits=energy.own_credits if asks else 0,
             asks=asks,
         )
@@ -123,7 +127,10 @@ class RemotePayer:
         """Applies the reply to a report. `answer` is None if the payer was unreachable."""
         if (sent := self._sent) is None or sent.version != version:
             return
-        self._sent, self._due_ns = None, now_ns + RETRY_NS
+        is_waiting = answer is None or (sent.asks and not answer.amounts)
+        self._sent, self._due_ns = None, now_ns + self._retry_ns
+        self._retry_ns = min(RETRY_NS_MAX, 2 * self._retry_ns) if is_waiting else RETRY_NS
+        self._explain_outage(now_ns, is_unreachable=answer is None and bool(sent.asks))
         self._approvals.on_answer(sent.asks, {} if answer is None else answer.amounts)
         if answer is None:
             self._is_changed = False  # The retry has the changes.
@@ -140,7 +147,22 @@ class RemotePayer:
             is_idle = sent.held == NOTHING and not (sent.in_flight or approved)
             self._due_ns = None if is_idle else now_ns + KEEPALIVE_NS
 
+    def _explain_outage(self, now_ns: int, *, is_unreachable: bool) -> None:
+        """Keeps a warning in the job's status while its calls wait for an unreachable payer."""
+        if not is_unreachable and self._unreachable_ns is None:
+            return
+        config, warnings = self._entry.config, self._entry.warnings
+        text = (
+            f"its model calls wait until node {config.home_node}, which has account "
+            f"{config.home_account!r}, responds or is taken over"
+        )
+        self._unreachable_ns = (self._unreachable_ns or now_ns) if is_unreachable else None
+        warnings[:] = (one for one in warnings if one != text)
+        if self._unreachable_ns is not None and now_ns - self._unreachable_ns >= NOTICE_NS:
+            warnings.append(text)
+
     def close(self) -> None:
         """Stops reporting. The attempt's bill has the rest."""
+        self._explain_outage(0, is_unreachable=False)
         del self._reports.payers[self._entry.number]
         self._reports.changed.pop(self, None)
