@@ -58,6 +58,7 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
     """Stop scheduling jobs on a node and move VMs and restartable jobs away.
 
     Other jobs stay on the node until they exit. `maxwell ps` shows where each job runs.
+    The node stays drained, also across restarts, until you pass `--off`.
     """
     from maxwell.cluster.node_api_models import drain as drain_request
 
