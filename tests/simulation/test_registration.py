@@ -23,7 +23,7 @@ from simulation.steps import (
     stored_rows,
     submit_as,
 )
-from simulation.world import J
+from simulation.world import J, attempted
 
 TIMEOUT_S = 30
 """The time after which a submission without any answer from NATS has been given up."""
@@ -179,3 +179,17 @@ async def test_loser_of_a_race_for_a_name_is_refunded(world):
     assert await reserved(nodes[0]) == 5 * J
     await drain(*nodes, on=False)
     await winner
+
+
+@simulated
+async def test_adopter_keeps_the_share_of_a_row_that_may_still_arrive(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    on_ledger_write(a, partial(world.nats.delay, "a", outbound_s=60))
+    submission = asyncio.create_task(attempted(world.send(world.define(a, "job", SHORT))))
+    await asyncio.sleep(55)
+    assert await reserved(b), "the row that refers to it is still on its way"
+    world.nats.clear_faults()
+    await submission
+    await asyncio.sleep(10)
+    await settled(a)

@@ -126,6 +126,10 @@ class ReservationClient:
             s: ms for s, ms in self._issued_ms.items() if now_ms - ms < IN_TRANSIT_MS
         }
         unused = listing.credits.keys() - {*used, *ahead, *pending, *self._issued_ms}
+        if home != self._member.name and home in self._member.reconciler.members:
+            # A home that is cut off may have sent the row of a single job, which can still arrive.
+            sizes = Counter(share.partition(".")[0] for share in listing.credits)
+            unused -= {f"{id_}.0" for id_, size in sizes.items() if size == 1}
         self._sweeps[home] = (self._member.now_ms(), unused)
         # A write by a process that has died may have been stored after this one's first scan.
         if unused & suspects and await self._member.scan_jobs():
