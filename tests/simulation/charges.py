@@ -32,6 +32,14 @@ def consumed(attempt):
     return _local(attempt) + calls
 
 
+def _is_pinned(job):
+    return job.kind == "command" or job.grant is not None
+
+
+def _is_remote(attempt):
+    return attempt.node is not attempt.job.home and not _is_pinned(attempt.job)
+
+
 def _local(attempt):
     node, slot = attempt.node, attempt.slot
     cpu = 0
@@ -75,15 +83,14 @@ def removed(attempt):
     node, home = attempt.node, attempt.job.home
     if node.is_destroyed or home.is_destroyed:
         return Bounds()
-    return consumed(attempt) + (Bounds() if node is home else cost(attempt))
+    return consumed(attempt) + (cost(attempt) if _is_remote(attempt) else Bounds())
 
 
 def invoice(attempt):
     """Returns the micro-dollars that the report must have for an attempt."""
     job, price = attempt.job, sum(call.price.cost_microusd for call in attempt.calls)
     # Only the calls of cluster jobs are certain to be stored before they are sent.
-    is_pinned = job.kind == "command" or job.grant is not None
-    may_be_lost = is_pinned and (attempt.has_crashed or attempt.node.is_destroyed)
+    may_be_lost = _is_pinned(job) and (attempt.has_crashed or attempt.node.is_destroyed)
     return Bounds(0 if may_be_lost else price, price)
 
 
