@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import BatchProgress
 from maxwell.cli.commands.usage_report import _all_tasks
+from maxwell.daemon.storage.task_outcomes import BLOCKERS
 from maxwell.errors import NodeError
 from maxwell.observe.batch_explanation import detail_lines, progress_line, retry_hint
 from maxwell.observe.process_list_format import explain_batch
@@ -46,6 +47,20 @@ def test_hint_names_the_total_when_nothing_was_cancelled():
         "1 task did not succeed (the batch's --total-spend-max does not cover a call); "
         "to continue, run `maxwell retry eval --total-spend-max 1.02USD`"
     )
+
+
+@pytest.mark.parametrize(
+    ("failures", "advice"),
+    [
+        ({BLOCKERS["daily"][1]: 4, "shortened for --total-spend-max": 1}, "maxwell account limit"),
+        ({"results_missing": 5}, "start any node that is down"),
+    ],
+)
+def test_hint_names_the_remedy_that_comes_before_a_retry(failures, advice):
+    status = batch(10**5, failed=5, failures=failures, total_spend_max_microusd=10**7)
+    hint = retry_hint(replace(status, outcome="finished"))
+    assert advice in hint
+    assert hint.endswith("run `maxwell retry eval`")
 
 
 def test_details_rank_failures_and_give_bits_per_joule():

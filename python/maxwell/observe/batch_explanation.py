@@ -36,6 +36,7 @@ CAUSE_WORDS: Final = {
 }
 """The keys of `BatchProgress.failures` that are not already in words."""
 _TOTAL_OPTION: Final = "--total-spend-max"
+_DAILY_LIMIT: Final = "the account's daily limit is spent"
 _CENT_MICROUSD: Final = 10_000
 
 
@@ -74,12 +75,23 @@ def retry_hint(batch: Process) -> str:
     failures = [words for words, _ in _failures(progress)]
     cause = batch.reason or "; ".join(failures[:3]) + ("; …" if failures[3:] else "")
     command = f"maxwell retry {shlex.quote(batch.name)}"
-    if any(_TOTAL_OPTION in text for text in (cause, *failures)):
+    first = "to continue, "
+    if _DAILY_LIMIT in (cause, *failures):
+        account = shlex.quote(batch.account)
+        first += (
+            f"wait until 00:00 UTC or run `maxwell account limit {account} COST/day`, and then "
+        )
+    elif "results_missing" in progress.failures:
+        first = (
+            "start any node that is down to receive the results, or see `maxwell why JOB` for "
+            "where they are kept; to repeat the tasks instead, "
+        )
+    elif any(_TOTAL_OPTION in text for text in (cause, *failures)):
         command += f" {_TOTAL_OPTION} {format_cost(_next_total_microusd(batch)).replace(' ', '')}"
     elif "spend_max" in progress.failures:
         command += " --spend-max COST"
     because = f" ({cause})" if cause else ""
-    return f"{format_count(left, 'task')} did not succeed{because}; to continue, run `{command}`"
+    return f"{format_count(left, 'task')} did not succeed{because}; {first}run `{command}`"
 
 
 def progress_line(batch: Process) -> str:

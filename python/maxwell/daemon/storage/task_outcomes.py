@@ -24,7 +24,7 @@ BLOCKERS: Final[dict[str, tuple[Cause, str]]] = {
     "key": ("provider_key", "the provider rejected the key"),
 }
 """The cause and the reason for each `Blocker`."""
-_CUT_SHORT: Final = "a reply was shortened to fit in the rest of --total-spend-max"
+_CUT_SHORT: Final = "a reply was shortened to fit in --total-spend-max or a daily limit"
 _OWN_LIMIT_PERCENT: Final = 90
 _REASON_LENGTH_MAX: Final = 500
 _NOT_RUN: Final = TaskResult(outcome="queued")
@@ -37,7 +37,7 @@ def blocker_of(exited: Process | None) -> str:
 
 
 def _is_cut_short(config: ProcessConfig, bill: ModelBill) -> bool:
-    """Returns whether a reply was shortened for the batch's total, and not the job's own limit."""
+    """Returns whether a reply was shortened for a shared limit, and not the job's own."""
     own, shared = config.spend_max_microusd, config.total_spend_max_microusd
     if not bill.truncated or own is None or shared is None:
         return False
