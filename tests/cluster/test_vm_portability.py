@@ -43,6 +43,7 @@ class Router(SubmissionRouter):
             clock=SYSTEM_CLOCK,
             name="a",
             jobs={},
+            relay=SimpleNamespace(payload_bytes_max=1 << 20),
             reconciler=self.reconciler,
             directories=job.directories,
             env=EnvEncryption(self.reconciler, ""),

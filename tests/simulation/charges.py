@@ -25,9 +25,7 @@ class Bounds(NamedTuple):
 def consumed(attempt):
     """Returns the credits that the executing node collects for CPU time, rent and model calls."""
     calls = _calls(attempt)
-    if (
-        attempt.node is not attempt.job.home and attempt.job.kind == "carried"
-    ):  # Only what the job's own balance adds passes through this node.
+    if _is_remote(attempt):  # Only what the job's own balance adds passes through this node.
         calls = Bounds(0, min(calls.most, 0 if attempt.slot is None else attempt.slot.sent))
     return _local(attempt) + calls
 

@@ -74,6 +74,8 @@ def open_and_recover(
     reserve.open()
     store = host.open_database(state.database)
     store.reserve = reserve
+    if not reserve.is_full:  # A node that refuses its database must leave the directory unchanged.
+        reserve.check()
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
     power_failures = PowerFailureDetector(state.path, host.clock.boot_id())

@@ -40,12 +40,12 @@ class DiskReserve:
         self.is_full = False
 
     def open(self) -> None:
-        """Creates the reserve or, on a full disk, releases the space that the start needs."""
-        self.check()
+        """On a full disk, releases the space that the start needs."""
+        self.check(restores=False)
         if self.is_full:
             self._shrink(self._size_bytes // 2, kept_bytes=0)
 
-    def check(self) -> None:
+    def check(self, *, restores: bool = True) -> None:
         """Updates `is_full`, and restores the reserve if there is room."""
         try:
             disk = os.statvfs(self._path.parent)
@@ -56,7 +56,7 @@ class DiskReserve:
         missing = max(0, size - self._held_bytes())
         needed = missing + size // 2 if missing or self.is_full else size // 4
         self.is_full = free < needed or bool(disk.f_files and not disk.f_favail)
-        if missing and not self.is_full:
+        if restores and missing and not self.is_full:
             self._allocate()
 
     def release(self, size_bytes: int) -> bool:
