@@ -116,6 +116,8 @@ class LocalJobs:
             pid = await latest_pid(self._engine, name, awaits_admission=True)
             if pid != self._attempts.earlier_pid(job, fence):
                 watch = await self._engine.watch(name)
+        if self._engine.ended.is_set():
+            return  # The next boot must still find the attempt's files.
         if watch is None:
             await self._clean_up(name, fence)
             self._reconciler.on_exited(name, fence, "", is_lost=True)
