@@ -47,13 +47,12 @@ class BatchTotals:
         return {batch: self._by_batch.get(batch) for batch in changed}
 
     def open(self, batch: str, limit_microusd: int, spent_microusd: int) -> None:
-        """Starts limiting a batch, which may have spent some of its total before a retry."""
-        self._by_batch[batch] = TotalSpend(limit_microusd, spent_microusd)
+        """Starts limiting a batch. `spent_microusd` excludes this node's calls in flight."""
+        self._by_batch[batch] = TotalSpend(limit_microusd, spent_microusd + self._reserved[batch])
         self._changed.add(batch)
 
     def close(self, batch: str) -> None:
         """Forgets a batch that has finished."""
-        del self._reserved[batch]
         if self._by_batch.pop(batch, None) is not None:
             self._changed.add(batch)
 
@@ -80,14 +79,20 @@ class BatchTotals:
         if not self._held_remotely[batch]:
             del self._held_remotely[batch]
 
+    def reserved_microusd(self, batch: str) -> int:
+        """Returns what this node's calls in flight hold, even if their batch has finished."""
+        return self._reserved[batch]
+
     def reserve(self, batch: str, microusd: int) -> None:
         """Counts a reservation, or frees one if it is negative. It must have been found to fit."""
+        self.spend(batch, -microusd)
         if microusd and (row := self._by_batch.get(batch)) is not None:
             row.spent_microusd += microusd
-            self._reserved[batch] += microusd
             self._changed.add(batch)
 
     def spend(self, batch: str, microusd: int) -> None:
         """Makes a part of a reservation final."""
-        if batch in self._by_batch:
+        if batch:
             self._reserved[batch] -= microusd
+            if not self._reserved[batch]:
+                del self._reserved[batch]

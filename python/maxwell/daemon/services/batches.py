@@ -375,7 +375,7 @@ class BatchManager:
         batch = self._batches.get(name)
         is_free = batch is None or batch.template.submitted_s == template.submitted_s
         if is_free and (limit := template.config.total_spend_max_microusd) is not None:
-            self._totals.open(name, limit, spent_microusd)
+            self._totals.open(name, limit, spent_microusd - self._totals.reserved_microusd(name))
         if batch is not None and batch.template.submitted_s == template.submitted_s:
             if (cursor.succeeded, cursor.failed) != (batch.cursor.succeeded, batch.cursor.failed):
                 self._persistent.tasks.forget(name)  # The results of some tasks are missing.
