@@ -8,7 +8,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.node_list_format import node_lines
-from simulation.machine.programs import Script, Sleep, Write
+from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.machine.supervisors import ScriptedForkClient
 from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, drained, funded_cluster, join, refused
@@ -249,3 +249,20 @@ async def test_sick_node_that_restarts_leaves_its_accounts_with_the_peer(world):
     for _ in range(10):
         await asyncio.sleep(1)
         assert (await b.client.nodes())["a"].accounts_on == "b"
+
+
+@pytest.mark.parametrize(("restart", "nodes"), [("lost", ["a", "b"]), ("never", ["a"])])
+@simulated
+async def test_agent_on_a_home_that_hands_over_its_accounts_finishes(world, restart, nodes):
+    a, b = await world.cluster("a", "b")
+    await world.make_grant(a, "1 J")
+    async with drained(b):
+        script = Script((Call(), Sleep(2)) * 10)
+        job = await world.submit(a, "agent", script, kind="carried", restart=restart)
+        await world.running(job)
+    a.disk.is_on_reserve = True
+    await await_holder(b)
+    await world.until(lambda: job.attempts[-1].exit_code == 0, timeout_s=120)
+    assert [attempt.node.name for attempt in job.attempts] == nodes
+    assert {grant.node for grant in await b.client.ask(requests.grants())} == {"b"}
+    a.disk.is_on_reserve = False

@@ -118,6 +118,11 @@ class JobAssignment:
         cores = (row.cores or capacity.cores) if is_queued else 0
         return capacity.fits(cores, row.memory_bytes, capacity.free())
 
+    def must_leave(self, row: JobRow) -> bool:
+        """Returns whether a running job should move, as when this node has given up its account."""
+        is_unpaid = row.home == self._name != self._members.ring.holder_of(self._name)
+        return self._leases.is_draining or (is_unpaid and bool(self._leases.metrics.problem))
+
     def is_preferred(self) -> bool:
         """Returns whether this node has an unused core, and no watched peer is a better place."""
         peers = (self._members.nodes[name] for name in self._members.ring.group)

@@ -234,7 +234,7 @@ class OwnedJobs:
         if attempt.is_final:
             attempt.target = ""
         elif row.vm is None:
-            if self._leases.is_draining and not attempt.target and row.is_movable:
+            if self._assignment.must_leave(row) and not attempt.target and row.is_movable:
                 attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
         elif (
             row.state == "running"

@@ -52,13 +52,13 @@ class VmMoves:
         move = attempt.move
         if move.is_active or attempt.target or now_ms < move.retry_at_ms:
             return
-        if not (move.target or self._leases.is_draining):
+        if not (move.target or self._assignment.must_leave(row)):
             return
         untried = replace(row, refused=(self._members.name, *move.failed))
         requested = self._members.nodes.get(move.target)
         if requested is not None and self._assignment.is_eligible(untried, requested):
             target = move.target
-        elif self._leases.is_draining or self._leases.is_overheated:
+        elif self._assignment.must_leave(row) or self._leases.is_overheated:
             target = self._assignment.choose_node(untried)
         else:
             move.reset()  # A move to a cheaper node is optional.
@@ -87,6 +87,8 @@ class VmMoves:
     def _move_cause(self, target: str) -> str:
         if self._leases.is_overheated:
             return "the node overheated"
+        if self._leases.metrics.problem:
+            return f"the node stepped aside: {self._leases.metrics.problem}"
         return "the node was drained" if self._leases.is_draining else f"node {target} was cheaper"
 
     def hand_over(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:

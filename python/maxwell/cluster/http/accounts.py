@@ -157,7 +157,9 @@ class AccountHandlers:
         local = (await self._engine.request(messages.ListGrants(), messages.GrantList)).grants
         remote = await self._homes.query(f"{api.API}/grants", list[api.Grant])
         listed = {self._member.name: local, **remote}
-        return json_response([replace(g, node=node) for node in listed for g in listed[node]])
+        holder_of = self._member.reconciler.holder_of
+        current = (node for node in listed if holder_of(node) == node)  # An adopter's are newer.
+        return json_response([replace(g, node=node) for node in current for g in listed[node]])
 
     async def make_grant(self, request: Request) -> Response:
         """Issues a grant on the home node of the account that funds it."""

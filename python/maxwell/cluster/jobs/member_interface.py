@@ -26,6 +26,9 @@ class HeldLedgers(Protocol):
 
     def holds(self, home: str) -> bool: ...
 
+    @property
+    def has_yielded(self) -> bool: ...
+
     async def flush(self) -> bool: ...
 
 

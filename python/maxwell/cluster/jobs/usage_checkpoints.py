@@ -27,7 +27,10 @@ async def store_checkpoint(
 ) -> None:
     """Writes a job's usage to the cluster store, then confirms the write to the engine."""
     writes = [_store(member, checkpoint.name, checkpoint.version, checkpoint.usage)]
-    if checkpoint.awaits_ledger:
+    row = member.jobs.get(checkpoint.name)
+    # A job that cannot follow its account continues within the node's offline share.
+    is_left_behind = member.ledger.has_yielded and row is not None and row.restart == "never"
+    if checkpoint.awaits_ledger and not is_left_behind:
         writes.append(member.ledger.flush())
     if all(await asyncio.gather(*writes)):
         with suppress(MaxwellError):  # the node is stopping

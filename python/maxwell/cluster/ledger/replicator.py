@@ -79,6 +79,11 @@ class LedgerReplicator:
             return home == OWN and bool(holdings.held)
         return home in holdings.heads and holdings.epoch == self._reconciler.epoch
 
+    @property
+    def has_yielded(self) -> bool:
+        """Whether this node leaves its accounts to a peer until it has recovered."""
+        return self._takeover.has_yielded
+
     async def flush(self) -> bool:
         """Waits until the engine's changes so far are replicated; returns False if they are not."""
         with suppress(MaxwellError):
