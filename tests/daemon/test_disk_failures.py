@@ -79,7 +79,7 @@ def test_node_records_an_exit_and_starts_again_on_a_full_disk(small: Path) -> No
 def test_reserve_outlasts_a_program_that_takes_all_free_space(small: Path) -> None:
     with closing(Store(small / "node.db")) as store:
         store.reserve = DiskReserve(small / RESERVE_FILE)
-        store.reserve.open()
+        store.reserve.check()
         table = store.table("rows", str)
         for number in range(300):
             fill(small / f"filler-{number}")

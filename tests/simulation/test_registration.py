@@ -95,6 +95,7 @@ async def test_withdrawn_job_is_paid_for_if_a_peer_ran_it_first(world):
     await drain(a)
     await world.wait(await world.submit(a, "same-module", SHORT))  # Node b needs no download.
     await settled(a)
+    await asyncio.sleep(2)  # The next write of the ledger must be the reservation.
     script = Script((Compute(1), *IDLE.steps))
     job = world.define(a, "job", script, account="lab", funds="10 J", bid_ppm=2_000_000)
     on_ledger_write(a, partial(world.nats.delay, "a", inbound_s=TIMEOUT_S))

@@ -131,6 +131,9 @@ class Real(Backend):
             self._start(None)
         self._clients = []
         client = await self._connect("cleaner")
+        # After its last stream, the server removes this directory while it may create the next.
+        (streams := self._store / "$G" / "streams").mkdir(parents=True, exist_ok=True)
+        (streams / ".keep").touch()
         for stream in await client.jetstream().streams_info():
             await client.jetstream().delete_stream(stream.config.name)
         await client.close()
