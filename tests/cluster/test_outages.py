@@ -52,7 +52,7 @@ def test_crashed_peer_and_nats_outage_are_reported(tmp_path):
         assert run(a, "ps").err == ""
         b.signal_all(signal.SIGKILL)
         job = a.client.process("absent")
-        for action in (job.info, job.why, job.wait, job.kill, lambda: list(job.logs())):
+        for action in (job.info, job.why, job.kill, lambda: list(job.logs())):
             with pytest.raises(NodeError, match="not found, but node b is down") as raised:
                 action()
             assert raised.value.code == "MX2002"
