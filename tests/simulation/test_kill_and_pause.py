@@ -242,3 +242,14 @@ async def test_batch_row_that_lands_after_the_kill_does_not_run(world, monkeypat
     await write(member, late)
     await asyncio.sleep(20)
     assert (running(world), stored_rows(world)[late.row.name].state) == ({}, "ended")
+
+
+@simulated
+async def test_job_with_an_energy_limit_can_be_paused_before_it_is_funded(world):
+    (a,) = await world.cluster("a")
+    terms = {"restart": "lost", "energy_max": "400 J", "start_after": "60 s"}
+    job = await world.submit(a, "job", IDLE, **terms)
+    await world.pause(job, a)
+    assert (await world.status(job, a)).paused_by_user
+    await world.resume(job, a)
+    await world.running(job)

@@ -150,7 +150,9 @@ class Checkpoints(UsageStore):
         if entry.gpu is not None:
             max_uj += entry.gpu.limit_mw * 1_000 * UNREPORTED_S
         usage = entry.prior.plus(entry.local_uj, entry.worst_case)
-        balance = self._engine.economy.ledger.statement(entry.pid).balance
+        ledger, balance = self._engine.economy.ledger, entry.funds_credits
+        if entry.placed:  # A job can be paused before it is funded.
+            balance = ledger.statement(entry.pid).balance
         return _affordable_uj(config, max_uj, balance, usage)
 
     def _is_limited(self, entry: ProcessEntry) -> bool:
