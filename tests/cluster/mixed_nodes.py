@@ -1,4 +1,4 @@
-"""What the tests of clusters with two releases share: marks, commands and paying agents."""
+"""Marks, commands and paying agents for the tests of clusters with two releases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a grant holder stores is private, counts against its own quota, and ends with its grant.
+"""A grant holder's files are private, count against its own quota, and end with its grant.
 
 The tests use a real daemon whose quotas are lowered, through its loopback listener.
 """

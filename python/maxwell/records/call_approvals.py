@@ -40,10 +40,10 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     batch: str = ""
     used: CallUsage = CallUsage()
     held: Amount = NOTHING
-    """What the calls in flight hold of the account and its limits."""
+    """The reservations of the calls in flight against the account and its limits."""
     in_flight: int = 0
     own_credits: int = 0
-    """What the job's own balance can add to a call."""
+    """The credits that the job's own balance can add to a call."""
     asks: tuple[CallAsk, ...] = ()
 
 
@@ -51,7 +51,7 @@ class PayerLimit(msgspec.Struct, frozen=True):
     """A dollar limit that a job shares with others."""
 
     ceiling_microusd: int
-    """What the attempt has spent and holds, plus the rest of the limit."""
+    """The attempt's spending and reservations, plus the rest of the limit."""
     text: str = ""
     """Describes the limit, if a call was denied."""
 

@@ -25,7 +25,7 @@ DIRECTORY_OVERHEAD_BYTES: Final = 1 << 20
 
 
 class Usage(NamedTuple):
-    """What counts against a quota."""
+    """The usage that counts against a quota."""
 
     files: int = 0
     size_bytes: int = 0

@@ -24,7 +24,7 @@ _SEPARATOR: Final = "/"
 
 
 class BatchRecord(msgspec.Struct, frozen=True):
-    """What a retry needs. It follows the batch's account if it `is_replicated`.
+    """The stored inputs of a retry. It follows the batch's account if it `is_replicated`.
 
     Attributes:
         submitted_s: distinguishes the batch from others of its name, which may be adopted.
@@ -56,7 +56,7 @@ class ProvisionalResult(msgspec.Struct, frozen=True):
 
 
 class TaskChanges(msgspec.Struct):
-    """What has changed in replicated batches, by name."""
+    """The changes to replicated batches, by name."""
 
     records: set[str] = set()
     lists: set[str] = set()

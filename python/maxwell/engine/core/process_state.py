@@ -437,7 +437,7 @@ class ProcessEntry:
 
     @property
     def remote_call_credits(self) -> int:
-        """What an account on another node pays for model calls, outside this node's ledger."""
+        """The credits that an account on another node pays for model calls."""
         if not self.config.home_share or self.config.has_unpaid_calls:
             return 0
         return unpaid_credits(self.models, self.request_credits)

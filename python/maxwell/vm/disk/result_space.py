@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from maxwell.vm.spec import Share
 
 _UPLOAD_ROOM_BYTES: Final = 1 << 30
-"""What results beyond a quota leave for other tenants, in addition to the operator's reserve."""
+"""The space that results beyond a quota leave for other tenants, above the operator's reserve."""
 _BLOCK_BYTES: Final = 4_096
 
 

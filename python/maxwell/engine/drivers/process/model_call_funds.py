@@ -235,7 +235,7 @@ class CallEnergy(_CallFunds):
 
     @property
     def own_credits(self) -> int:
-        """What a call may reserve from the process's own balance."""
+        """The credits that a call may reserve from the process's own balance."""
         self._purse.settle(self._entry)
         return self._in_purse(True)
 
