@@ -283,3 +283,25 @@ async def test_top_up_that_its_attempt_never_saw_does_not_repeat_the_bill(world)
     await world.wait(job, via=b)
     await settled(a)
     assert await balance(a, "lab") == 100 * J - cost(job)
+
+
+@simulated
+async def test_job_ends_if_its_account_can_never_pay_for_a_restart(world):
+    a, _ = await remote_pair(world)
+    script = Script((Compute(2),), exit_codes=(1, 0))
+    job = await world.submit(a, "job", script, restart="on-failure", account="lab", funds="95 J")
+    ended = await asyncio.wait_for(a.client.ask(requests.wait("job")), 30)
+    assert ended.cause == "start_failed"
+    assert "account 'lab' has 90 J" in ended.reason
+    assert len(job.attempts) == 1
+    await asyncio.sleep(REFUND_S)
+    assert await reserved(a) == 0
+
+
+@simulated
+async def test_restart_waits_for_credits_that_another_job_will_return(world):
+    a, _ = await remote_pair(world)
+    await world.submit(a, "other", Script((Sleep(20),)), account="lab", funds="45 J")
+    script = Script((Compute(2),), exit_codes=(1, 0))
+    job = await world.submit(a, "job", script, restart="on-failure", account="lab", funds="50 J")
+    assert (await world.wait(job)).exit_code == 0

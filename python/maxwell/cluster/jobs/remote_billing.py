@@ -17,9 +17,9 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.assignment import TOO_HOT
-from maxwell.cluster.core.job_status import process_of
+from maxwell.cluster.core.job_status import encode_error, process_of
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
-from maxwell.cluster.jobs.reservation_client import ReservationClient
+from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
 from maxwell.errors import MaxwellError, NodeError, choices_hint
@@ -327,9 +327,35 @@ class RemoteBilling:
             self._next_grants[row.id] = (row.home, row.grants[0])
         elif self._needs_reservation(row):
             if not share or share in used or not await self.shares.is_open(share):
-                share = await self.reserve(reconciler.account_of(row), row.funds)
+                share = await self._reserve_or_end(row)
                 self._next_grants[row.id] = (row.home, share)
             reconciler.amend(row.name, row.id, self._add_grant(share, row.fence))
+
+    async def _reserve_or_end(self, row: JobRow) -> str:
+        """Reserves a share, and ends a job whose account can never pay for its restart."""
+        reconciler = self._member.reconciler
+        account = reconciler.account_of(row)
+        try:
+            return await self.reserve(account, row.funds)
+        except MaxwellError as error:
+            is_restart = row.state == "waiting" and row.fence and row.vm_checkpoint is None
+            is_short = is_restart and error.code == INSUFFICIENT_FUNDS
+            if is_short and not await self._may_gain_credits(account):
+                reconciler.amend(row.name, row.id, _as_failed(row.fence, error))
+            raise
+
+    async def _may_gain_credits(self, account: str) -> bool:
+        """Returns whether an account expects credits, or has jobs that may return some."""
+        reconciler = self._member.reconciler
+        if any(
+            (row.grants or row.lives or row.state in ("reserved", "running"))
+            and reconciler.account_of(row) == account
+            for row in reconciler.unsettled.values()
+        ):
+            return True
+        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
+        has_processes = any(item.name == account and item.processes for item in listing.accounts)
+        return has_processes or await self.expects_credits(account)
 
     def _add_grant(self, share: str, fence: int) -> Amendment:
         def change(row: JobRow) -> JobRow:
@@ -358,6 +384,15 @@ class RemoteBilling:
 
 def _without_unused_grants(row: JobRow) -> JobRow:
     return replace(row, grants=()) if row.state == "ended" else row
+
+
+def _as_failed(fence: int, error: MaxwellError) -> Amendment:
+    def change(row: JobRow) -> JobRow:
+        if (row.fence, row.state, row.grants) != (fence, "waiting", ()):
+            return row
+        return replace(row, state="ended", ending=encode_error(error), refused=(), reason="")
+
+    return change
 
 
 def _as_lost(fence: int, clock: Clock) -> Amendment:
