@@ -13,7 +13,7 @@ from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
     2: "3d87447f013de642",
-    3: "1e9cd52a94871a38",
+    3: "61c36ebc042da094",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

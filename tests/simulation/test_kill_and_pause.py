@@ -7,7 +7,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core.actions import WriteJob
-from maxwell.cluster.member import Member
+from maxwell.cluster.member import ATTEMPTS_FILE, Member
 from simulation.machine.programs import Script
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -253,3 +253,39 @@ async def test_job_with_an_energy_limit_can_be_paused_before_it_is_funded(world)
     assert (await world.status(job, a)).paused_by_user
     await world.resume(job, a)
     await world.running(job)
+
+
+async def pending_attempt(world):
+    """Returns nodes a and b, and a job of a that was paused before it could start on b."""
+    a, b = await world.cluster("a", "b")
+    await drain(a)
+    async with drained(b):
+        job = await world.submit(a, "job", IDLE, kind="carried", restart="lost")
+        await a.client.ask(requests.pause("job"))
+    await asyncio.sleep(20)
+    status = await world.status(job)
+    assert (status.node, status.state, bool(status.pid)) == ("b", "pending", True)
+    await drain(a, on=False)
+    return a, b, job
+
+
+@pytest.mark.parametrize("outage_s", [1, 60])
+@pytest.mark.parametrize("keeps_journal", [True, False])
+@simulated
+async def test_pending_attempt_runs_once_after_a_power_cut(world, keeps_journal, outage_s):
+    a, b, job = await pending_attempt(world)
+    journal = b.state / ATTEMPTS_FILE
+    written = journal.read_bytes()
+    b.lose_power()
+    journal.write_bytes(written if keeps_journal else b"")
+    await asyncio.sleep(outage_s)
+    await b.start()
+    await asyncio.sleep(30)
+    await a.client.ask(requests.resume("job"))
+    await asyncio.sleep(10)
+    assert list(running(world)) == ["job"]
+    await world.kill(job)
+    await asyncio.sleep(10)
+    for node in (a, b):
+        assert not await node.client.ask(requests.processes())
+    assert len(job.attempts) == 1

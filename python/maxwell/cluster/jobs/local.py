@@ -51,6 +51,8 @@ _INSUFFICIENT_FUNDS: Final = "MX1301"
 """Insufficient funds. On a job's home node, this error is returned to the submitter."""
 _TRANSIENT_ERRORS: Final = (_INSUFFICIENT_FUNDS, "MX2005", UNWRITABLE, "MX2030")
 """Transient errors that leave a job queued: no funds, name in use, a full disk, no NATS."""
+_NODE_CAUSES: Final = ("node_shutdown", "node_lost", "reassigned")
+"""Exits that count as lost. A rebooted node gives up attempts that may turn out to be its own."""
 REFUSALS_MAX: Final = 8
 """A job fails once this many nodes could not prepare it."""
 FULL_DISKS_MAX: Final = 2
@@ -108,6 +110,15 @@ class LocalJobs:
             self._reconciler.adopt(name, job, fence)
             self._unpacked.add(name)
             self._spawn(self._supervise(name, fence, self._reattach(name, job, fence)))
+        self._spawn(self._kill_unrecorded())
+
+    async def _kill_unrecorded(self) -> None:
+        """Kills the attempts that the engine resumed, but the journal lost in a power failure."""
+        with suppress(MaxwellError):  # The engine has stopped.
+            listing = await self._engine.request(messages.ListAttempts(), messages.ProcessList)
+            for name in {process.name for process in listing.processes} - {*self._attempts.active}:
+                kill = messages.Kill(name, "the node lost power", "node_lost", is_binding=True)
+                await self._engine.request(kill, messages.ProcessList)
 
     async def _reattach(self, name: str, job: str, fence: int) -> None:
         """Monitors an attempt that may have started. It is lost if the engine has no record."""
@@ -381,7 +392,7 @@ class LocalJobs:
                 results = await save(row, directory_name(name, fence), vm_exit.checkpoint)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
-        node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
+        node_stopped = process.cause in _NODE_CAUSES or vm_exit.is_lost
         is_lost = node_stopped or (process.outcome == "lost" and process.cause != "results_missing")
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
         if row is not None and (has_failed or results.error) and await self._lacked_space(row):

@@ -57,6 +57,10 @@ class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
     """Whether to list the batches themselves, whatever their names."""
 
 
+class ListAttempts(msgspec.Struct, frozen=True, tag="attempts"):
+    """Lists the active processes of cluster jobs, once the previous boot's are resumed."""
+
+
 class GetProcess(msgspec.Struct, frozen=True, tag="find"):
     """Gets the status of one process."""
 
@@ -341,6 +345,7 @@ class SetSampling(msgspec.Struct, frozen=True, tag="follow"):
 
 Operation: TypeAlias = (
     ListProcesses
+    | ListAttempts
     | GetProcess
     | Explain
     | Submit

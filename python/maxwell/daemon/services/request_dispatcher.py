@@ -88,6 +88,7 @@ DISK_CHECK_INTERVAL_S: Final = 1.0
 _READ_ONLY_REQUESTS: Final = (
     *(
         messages.ListProcesses,
+        messages.ListAttempts,
         messages.GetProcess,
         messages.GetExecSocket,
         messages.Explain,
@@ -484,6 +485,12 @@ class RequestDispatcher:
             ) if self._submissions.is_compiling(name):
                 self._awaiting_admission.append(messages.RpcRequest(number, operation))
                 return None
+            case messages.ListAttempts() if self._submissions.is_resuming_attempts:
+                self._awaiting_admission.append(messages.RpcRequest(number, operation))
+                return None
+            case messages.ListAttempts():
+                active = self._engine.processes.current.values()
+                return messages.ProcessList([process_status(one) for one in active if one.epoch])
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):

@@ -170,6 +170,7 @@ class SubmissionManager:
                 attempts=row.attempts,
                 replicates_usage=row.replicates_usage,
                 paused_by=row.paused_by,
+                epoch=row.epoch,
             )
             self._admit(_PendingSubmission([], request, (config,), number))
         for template in self._batches.templates:
@@ -182,6 +183,11 @@ class SubmissionManager:
         """Yields the processes that are waiting for compilation."""
         for pending in self._pending.values():
             yield from pending.processes
+
+    @property
+    def is_resuming_attempts(self) -> bool:
+        """Whether a cluster job's process from the previous boot is still compiling."""
+        return any(row.epoch for row in self._recovered.values())
 
     @property
     def is_preparing_vm(self) -> bool:

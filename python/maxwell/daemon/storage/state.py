@@ -113,6 +113,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     paused_vm: PausedVm | None = None
     ports: dict[int, int] = {}
     """The host port that each published port had last."""
+    epoch: int = 0
+    """The cluster lease of an attempt. After a restart, it runs only if the cluster confirms it."""
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -271,6 +273,7 @@ class PersistentState:
             continuation=entry.continuation,
             ports=entry.last_ports,
             is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
+            epoch=entry.epoch,
             paused_by=entry.paused_by,
             kill_reason=entry.kill_reason,
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
