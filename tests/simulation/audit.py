@@ -178,7 +178,8 @@ class Audit:
         )
         self._require(
             not job.is_pause_confirmed
-            or (job.batch or job).is_killed  # It handles the signal.
+            or (job.batch or job).is_killed
+            or (attempt.supervisor and attempt.supervisor.is_in_grace_period)
             or self._world.nats.has_rolled_back,
             "paused job runs",
             lambda: f"{attempt} runs",

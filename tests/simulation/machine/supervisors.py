@@ -27,7 +27,7 @@ class ScriptedSupervisor:
         self._reports = []
         self._is_gone = False
         self.attempt = None
-        self.closed = self.has_signal = False
+        self.closed = self.has_signal = self.is_in_grace_period = False
 
     @property
     def cpu_ns(self):
@@ -65,8 +65,9 @@ class ScriptedSupervisor:
         for number in numbers:
             if number == signal.SIGKILL:
                 self.kill()
-            elif number == signal.SIGTERM and not self.attempt.job.script.ignores_sigterm:
-                self.has_signal = not self._is_gone
+            elif number == signal.SIGTERM:
+                self.is_in_grace_period = True
+                self.has_signal = not (self._is_gone or self.attempt.job.script.ignores_sigterm)
 
     def handle_signal(self):
         """Exits if SIGTERM is pending, and returns whether it was. A frozen program cannot."""
