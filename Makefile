@@ -221,14 +221,17 @@ test: build ## Runs the Rust tests and the default Python tests.
 test-system:
 	@.ci/system-packages bwrap jq systemd-analyze mcopy mkfs.vfat sfdisk
 
-# Tests reach no network, so the kernel, the image and the registry are downloaded first.
+# Tests reach no network, so the kernel, the images and the registry are downloaded first.
 # tests/conftest.py has the same default directory.
 TEST_VM_DIR = $(or $(MAXWELL_VM_DIR),$(CURDIR)/.cache/maxwell-vm)
 .PHONY: test-vm-setup
-test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM image for tests.
+test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM images for tests.
 	@.ci/system-packages qemu mkfs.erofs mkfs.ext4 skopeo umoci zstd
 	@.ci/docker-registry
-	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing >/dev/null
+	@# A cached image from before sudo was added is replaced. Images are not compressed.
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build >/dev/null \
+		$$(grep -qsaF 'Package: sudo' '$(TEST_VM_DIR)/names/default:latest' && echo --if-missing)
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing --tag code-interpreter-v1 >/dev/null
 
 .PHONY: test-scheduler-setup
 test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf for the guest that tests the kernel scheduler.

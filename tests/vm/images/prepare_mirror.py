@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import tempfile
 from pathlib import Path
 
@@ -20,8 +21,9 @@ def main() -> None:
         packages = [*ESSENTIAL_PACKAGES, *GUEST_PACKAGES, "jq"]
         archives = apt.download_with_dependencies(packages)[0].parent
         write_package_index(archives)
+        shutil.rmtree(MIRROR, ignore_errors=True)
         archives.rename(MIRROR)
 
 
-if __name__ == "__main__" and not MIRROR.exists():
+if __name__ == "__main__" and not all(any(MIRROR.glob(f"{x}_*")) for x in GUEST_PACKAGES):
     main()

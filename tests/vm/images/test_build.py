@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ import pytest
 from cli.conftest import Maxwell
 from maxwell.errors import VmError
 from maxwell.vm.images.chroot import run_in_tree
+from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.kernel import ensure_kernel
 from maxwell.vm.images.store import find_image, list_images, resolve_image
 from maxwell.vm.images.tools import PACKAGES, find_tool
@@ -208,6 +210,33 @@ def test_default_image_contents(tmp_path: Path) -> None:
         ! grep "code object from .*[.]py'\\?$" /tmp/imports
     """
     run_in_tree(extract(image.path, tmp_path / "root"), ["bash", "-c", script], "check the image")
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("vm_environment")
+@pytest.mark.parametrize("name", ["default", "code-interpreter-v1"])
+def test_builtin_image_programs(name: str) -> None:
+    image = find_image(name)
+    assert image is not None, "run `make test-vm-setup`"
+    with image.path.open("rb") as file:
+        sudo, ipython = map(Inodes(file).find, ["/usr/bin/sudo", "/usr/local/bin/ipython"])
+    assert (sudo.mode & 0o7777, sudo.uid) == (0o4755, 0)
+    assert (ipython is None) == (name == "default")
+
+
+@pytest.mark.parametrize("name", ["default", "code-interpreter-v1"])
+@pytest.mark.usefixtures("store")
+def test_builtin_images_are_built_once(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    builds = []
+
+    def build_image(names, progress):
+        builds.append(names)
+        return stored_image(*names)
+
+    monkeypatch.setattr("maxwell.vm.images.build.build_image", build_image)
+    with ThreadPoolExecutor(4) as pool:
+        images = list(pool.map(resolve_image, [name] * 4))
+    assert (builds, images) == ([[f"{name}:latest"]], [find_image(name)] * 4)
 
 
 @pytest.fixture

@@ -78,7 +78,8 @@ def build(
     """Build an image with Python, pip and git from this system's package sources.
 
     Prints the image's digest. Also downloads the guest kernel if it is not cached, so that VMs then
-    start without a network.
+    start without a network. The name code-interpreter-v1 adds IPython, matplotlib, NumPy, pandas
+    and Pillow.
     """
     from maxwell.vm.images.build import build_image, check_build
     from maxwell.vm.images.kernel import ensure_kernel

@@ -14,7 +14,7 @@ from maxwell.vm.images.chroot import run_in_tree
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.kernel import KERNEL_VARIABLE, cached_kernel
-from maxwell.vm.images.names import require_name
+from maxwell.vm.images.names import INTERPRETER_NAME, require_name
 from maxwell.vm.images.pip import pip_install
 from maxwell.vm.images.process import BUILT_IMAGE_ENV
 from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
@@ -44,9 +44,12 @@ DEFAULT_PACKAGES: Final = (
     "netbase",
     "procps",
 )
-GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, "git", "python3-pip", "python3-venv")
+GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, "git", "python3-pip", "python3-venv", "sudo")
 """The packages of every VM image. Node images share only `DEFAULT_PACKAGES`. Debian's scripts
 compile Python's standard library to bytecode."""
+_INTERPRETER_PACKAGES: Final = ("ipython", "matplotlib", "numpy", "pandas", "pillow")
+"""Installed with pip, because Debian's matplotlib depends on SciPy and a compiler."""
+_MATPLOTLIB_DIRECTORY: Final = "/var/cache/matplotlib"
 _PACKAGE: Final = re.compile(r"[a-z0-9][a-z0-9+.-]*[a-z0-9+]([=/][\w.+:~-]+)?", re.ASCII)
 _PACKAGE_MOUNT: Final = "/run/packages"
 _MERGED_DIRECTORIES: Final = ("bin", "sbin", "lib", "lib64")
@@ -84,6 +87,8 @@ def build_image(
 ) -> Image:
     """Builds and stores an image of the host's distribution with Python, pip and git.
 
+    An image named `INTERPRETER_NAME` also gets IPython and libraries for data analysis.
+
     Args:
         packages: packages to install in addition to `GUEST_PACKAGES`.
         pip_packages: requirement specifiers for pip.
@@ -94,12 +99,16 @@ def build_image(
     """
     names = [require_name(name) for name in names]
     check_build(packages)
+    is_interpreter = INTERPRETER_NAME in names
+    if is_interpreter:
+        pip_packages = [*_INTERPRETER_PACKAGES, *pip_packages]
     with translate_os_errors("build the image"), staging_directory() as staging:
         root = staging / "root"
         _install_packages(staging, root, [*GUEST_PACKAGES, *packages], progress)
         if pip_packages or requirements:
             pip_install(root, pip_packages, requirements, progress)
-        pack_image(root, staging / "image", BUILT_IMAGE_ENV, ImageConfig(), progress)
+        env = {**BUILT_IMAGE_ENV, **(_cache_fonts(root) if is_interpreter else {})}
+        pack_image(root, staging / "image", env, ImageConfig(), progress)
         return add_image(staging / "image", names=names)
 
 
@@ -140,6 +149,15 @@ def dpkg_progress(package_count: int, progress: Progress) -> Callable[[str], Non
             progress(f"installing {package_count} packages: {percent}%")
 
     return report
+
+
+def _cache_fonts(root: Path) -> dict[str, str]:
+    """Saves each VM matplotlib's search for fonts. Returns the variables that select the cache."""
+    env = {"MPLCONFIGDIR": _MATPLOTLIB_DIRECTORY}
+    # matplotlib ignores a directory that its user cannot write to.
+    script = 'python3 -c "import matplotlib.font_manager" && chmod 1777 "$MPLCONFIGDIR"'
+    run_in_tree(root, ["sh", "-c", script], "list matplotlib's fonts", environ=env)
+    return env
 
 
 def _install_packages(

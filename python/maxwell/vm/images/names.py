@@ -8,6 +8,10 @@ from typing import Final
 from maxwell.errors import VmError
 
 DEFAULT_NAME: Final = "default:latest"
+INTERPRETER_NAME: Final = "code-interpreter-v1:latest"
+"""The template that E2B's code interpreter SDK asks for by default."""
+BUILTIN_NAMES: Final = (DEFAULT_NAME, INTERPRETER_NAME)
+"""The images that are built on first use."""
 _NAME_LENGTH_MAX: Final = 200
 """A name is stored as a file name, which has at most 255 bytes."""
 _COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"

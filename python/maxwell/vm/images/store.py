@@ -17,7 +17,13 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
 from maxwell.vm.images.image_file import ImageConfig, read_metadata
-from maxwell.vm.images.names import DEFAULT_NAME, parse_digest_prefix, parse_name, require_name
+from maxwell.vm.images.names import (
+    BUILTIN_NAMES,
+    DEFAULT_NAME,
+    parse_digest_prefix,
+    parse_name,
+    require_name,
+)
 from maxwell.vm.images.staging import (
     locked,
     no_progress,
@@ -66,17 +72,17 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
 def resolve_image(reference: str, progress: Progress | None = None) -> Image:
     """Returns a verified image by name, digest or digest prefix. Thread-safe.
 
-    The default image, which an empty reference also selects, is built on first use.
+    An empty reference selects the default image. `BUILTIN_NAMES` are built on first use.
 
     Raises:
         VmError: MX2102 if the image does not exist, MX2103 if it is corrupt, and MX2101 or MX2104
-            if the default image cannot be built.
+            if a built-in image cannot be built.
     """
     reference = reference or DEFAULT_NAME
     with translate_os_errors(f"read the image {reference}"):
         image = find_image(reference)
-        if image is None and parse_name(reference) == DEFAULT_NAME:
-            image = _build_default(progress or no_progress)
+        if image is None and (name := parse_name(reference)) in BUILTIN_NAMES:
+            image = _build_builtin(name, progress or no_progress)
         if image is None:
             raise not_found_error(reference)
         if not is_intact(image):
@@ -173,14 +179,15 @@ def corrupt_error(image: Image) -> VmError:
     )
 
 
-def _build_default(progress: Progress) -> Image:
+def _build_builtin(name: str, progress: Progress) -> Image:
     from maxwell.vm.images.build import build_image
 
-    with locked("default-image", lambda: progress("waiting for another build of the image")):
-        if (image := find_image(DEFAULT_NAME)) is not None:
+    label = name.removesuffix(":latest")
+    with locked(f"{label}-image", lambda: progress("waiting for another build of the image")):
+        if (image := find_image(name)) is not None:
             return image
-        progress("building the default VM image, which later runs reuse")
-        return build_image([DEFAULT_NAME], progress=progress)
+        progress(f"building the {label} VM image, which later runs reuse")
+        return build_image([name], progress=progress)
 
 
 def _load(hex_digest: str) -> Image | None:
