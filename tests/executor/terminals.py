@@ -53,6 +53,11 @@ class Terminal:
         os.close(self._pty)  # Hang up, like closing the window.
         self._child.wait(HANG_S)
 
+    @property
+    def returncode(self) -> int | None:
+        """The status of the session leader, once the terminal is closed."""
+        return self._child.returncode
+
     def write(self, data: bytes) -> None:
         """Sends keyboard input."""
         os.write(self._pty, data)

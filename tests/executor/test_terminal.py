@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from typing import TYPE_CHECKING
 
 import pytest
 
 from executor.meters import AVAILABLE_METERS
+from executor.sandbox import skip_without_sandbox
 from executor.terminals import COLUMNS, CTRL_C, CTRL_D, CTRL_Z, ROWS, Terminal
+from support.program import CODE
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -136,3 +139,28 @@ def test_ctrl_d_sends_eof(terminal: Terminal) -> None:
     terminal.write(b"line\n" + CTRL_D)
     output = terminal.read_until("ready> ")
     assert output.count("line") == 2
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "",
+        pytest.param("--confine", marks=pytest.mark.extended),
+        pytest.param("--vm", marks=pytest.mark.slow),
+        pytest.param("--vm -it", marks=pytest.mark.slow),
+    ],
+)
+def test_hang_up_reaches_the_command_of_a_session_leader(
+    options: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    """`ssh -t HOST COMMAND` and `tmux new COMMAND` leave no shell to pass the signal on."""
+    if "--vm" in options:
+        request.getfixturevalue("vm_environment")
+    elif options:
+        skip_without_sandbox()
+    script = "trap 'echo > hung-up; exit 7' HUP; echo work$((1+1)); while :; do sleep 0.1; done"
+    maxwell = [sys.executable, "-c", CODE, "run", "--timeout", "20s", *options.split()]
+    with Terminal(tmp_path, {}) as shell:
+        shell.write(f"exec {shlex.join([*maxwell, '--', 'sh', '-c', script])}\n".encode())
+        shell.read_until("work2")
+    assert (shell.returncode, (tmp_path / "hung-up").exists()) == (7, True)

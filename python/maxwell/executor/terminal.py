@@ -84,8 +84,9 @@ class Foreground:
     def _forward_signals(self) -> None:
         while True:
             info = signal.sigwaitinfo(self._handled)
-            # Signals from the kernel have already reached the whole group.
-            if info.si_code <= 0:
+            # The kernel signals the whole group, but reports a hang-up only to a session's leader.
+            is_hang_up = info.si_signo == signal.SIGHUP and os.getsid(0) == os.getpid()
+            if info.si_code <= 0 or is_hang_up:
                 self._supervisor.signal(info.si_signo)
 
     def _restore(self, terminal: int, settings: list[object]) -> None:
