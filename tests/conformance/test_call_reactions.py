@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only, only_in_vm
 from conformance.deployment import cli, spawn
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -142,6 +142,7 @@ def test_pause_warning_counts_calls_that_settle_during_the_pause(mode, request):
 
 @pytest.mark.extended
 @only("node")
+@also_in_vm()
 def test_held_job_is_stopped_when_its_reserve_runs_out(mode):
     options = {"spend_max": "0.015USD", "on_spend_max": "pause", "pause_reserve": "5mJ"}
     result = mode.run(Job([one_cent_call()] * 2, **options)).verify("bankrupt", "spend_max")
@@ -219,6 +220,46 @@ def test_looping_job_waits_for_the_operator(mode):
     mode.home.request("fund", run.name, "--resume")
     assert mode.wait(run).verify("finished").statuses == [200] * LOOP_STEPS
     assert "paused because" not in mode.why(run)
+
+
+@only(*DAEMON_MODES)
+@only_in_vm("node")
+def test_held_vm_waits_on_disk_with_its_whole_reserve(mode):
+    def await_hold(remedy):
+        def is_held():
+            job = status(mode, run)
+            assert job["outcome"] is None, job["reason"]
+            is_on_disk = job["paused"] and job["vm_state"] == "suspended"
+            return is_on_disk and remedy in (job["reason"] or "")
+
+        await_true("the VM is paused on disk", is_held)
+        # The reserve is less than a snapshot costs, and pays for 10 s in memory.
+        await_true(
+            "the time left is that on disk",
+            lambda: 100_000 < status(mode, run)["bankrupt_in_ms"] < 400_000,
+        )
+
+    options = {"on_loop": "pause", "on_spend_max": "pause", "pause_reserve": "0.7J"}
+    run = mode.start(Job([one_cent_call(), *looping_calls()], spend_max="0.005USD", **options))
+    await_hold("--spend-max")
+    mode.home.request("fund", run.name, "--spend-max", "1USD")
+    await_hold("--resume")
+    assert "paused on disk" in mode.home.request("ps")
+    mode.home.request("fund", run.name, "--resume")
+    run.job = Job(spend_max="1USD")
+    assert mode.wait(run).verify("finished").statuses == [200] * (1 + LOOP_STEPS)
+
+
+@only("node")
+@only_in_vm()
+def test_held_vm_is_frozen_in_memory_if_its_snapshot_fails(private_mode):
+    mode = private_mode()
+    (mode.home.state / "checkpoints").touch()
+    run = mode.start(Job([one_cent_call()], spend_max="0.005USD", on_spend_max="pause"))
+    assert "paused in memory" in " ".join(await_paused(mode, run)["warnings"])
+    mode.home.request("fund", run.name, "--spend-max", "1USD")
+    run.job = Job(spend_max="1USD")
+    assert mode.wait(run).verify("finished").statuses == [200]
 
 
 @pytest.mark.extended

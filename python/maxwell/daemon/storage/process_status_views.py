@@ -274,7 +274,8 @@ def _vm_lines(entry: ProcessEntry) -> list[str]:
         return []
     lines = [f"It is a VM with image {vm.image}, on {vm.backend}."]
     if vm.is_on_disk:
-        until = "until it is resumed" if entry.is_paused_by_user else "until it is funded"
+        awaits_user = entry.is_paused_by_user or entry.held_credits
+        until = "until it is resumed" if awaits_user else "until it is funded"
         why = "for a move to another node" if vm.state == "held" else until
         size = format_bytes(vm.checkpoint_bytes)
         lines.append(f"It is on disk ({size}) {why}, and pays no rent for the guest's memory.")

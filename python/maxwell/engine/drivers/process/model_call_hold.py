@@ -1,8 +1,9 @@
 """Holds a command's model calls under `on_loop` and `on_spend_max`.
 
 A held call waits in the gateway, before it reserves funds or is sent. `PauseReserves` freezes the
-command meanwhile. The hold ends when the operator releases it, or when rent has used up the pause
-reserve, which stops the command. `on_loop = "stop"` is a hold without a reserve.
+command meanwhile, and `Suspension` writes a VM to disk. The hold ends when the operator releases
+it, or when rent has used up the pause reserve, which stops the command. `on_loop = "stop"` is a
+hold without a reserve.
 """
 
 from __future__ import annotations
@@ -45,8 +46,9 @@ class CallHold:
         self._entry = entry
         self._on_change = on_change
         self._hold: _Hold | None = None
-        self._ends_at_uj = 0
-        """The command's `local_uj` at which the pause reserve is spent."""
+        self._reserve_uj = 0
+        self._frozen_at_uj: int | None = None
+        """The command's `local_uj` when it began to spend the pause reserve."""
         self._allowed: set[int] = set()
         """The conversations whose current loop the operator has allowed to continue."""
 
@@ -58,8 +60,8 @@ class CallHold:
             entry, self._hold = self._entry, hold
             memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
             default = default_reserve(entry.initial_credits, memory_bytes)
-            reserve = (entry.config.pause_reserve_uj or default) if hold.remedy else 0
-            self._ends_at_uj = entry.local_uj + reserve
+            self._reserve_uj = (entry.config.pause_reserve_uj or default) if hold.remedy else 0
+            self._frozen_at_uj = None if entry.capabilities.suspendable else entry.local_uj
             self._on_change()
         return self._hold is not None
 
@@ -100,6 +102,11 @@ class CallHold:
         if self._hold is not None and self._hold.cause == "spend_max":
             self._hold = self._at_limit(self._hold.needed_microusd)
 
+    def on_frozen(self) -> None:
+        """Starts spending a VM's pause reserve, which its snapshot could otherwise use up."""
+        if self._frozen_at_uj is None:
+            self._frozen_at_uj = self._entry.local_uj
+
     @property
     def cause(self) -> Cause | None:
         """Why calls are held; None if they are not."""
@@ -108,7 +115,10 @@ class CallHold:
     @property
     def reserve_credits(self) -> int:
         """The rest of the pause reserve; 0 unless the command is waiting for the operator."""
-        return 0 if self._hold is None else max(0, self._ends_at_uj - self._entry.local_uj)
+        if self._hold is None:
+            return 0
+        spent_uj = 0 if self._frozen_at_uj is None else self._entry.local_uj - self._frozen_at_uj
+        return max(0, self._reserve_uj - spent_uj)
 
     @property
     def notice(self) -> str | None:
@@ -129,7 +139,7 @@ class CallHold:
 
     def expire(self) -> None:
         """Gives up the pause reserve, because the command is being stopped."""
-        self._ends_at_uj = 0
+        self._reserve_uj = 0
 
     def release(self, cause: Cause) -> None:
         """Ends a pause for `cause`. A call that still does not fit begins another."""

@@ -1,9 +1,9 @@
 """Decides when a VM is written to disk and when it resumes, and keeps funds for both.
 
-A VM is suspended while it is broke (`on_broke = "pause"`), while its user has paused it, or while
-the daemon holds it for a move or a restart. The runner does the work and is frozen with its job, so
-this module also sets the job's pause reserve, its allowed overrun and its bid. Running the work
-outside the auction would need a second way to thaw and bill a process tree.
+A VM is suspended while it is broke (`on_broke = "pause"`), while its user or a `CallHold` has
+paused it, or while the daemon holds it for a move or a restart. The runner does the work and is
+frozen with its job, so this module also sets the job's pause reserve, its allowed overrun and its
+bid. Running the work outside the auction would need a second way to thaw and bill a process tree.
 """
 
 from __future__ import annotations
@@ -42,6 +42,7 @@ MONITOR_BYTES: Final = 96 << 20
 """The resident memory of the runner and the monitor, which a checkpoint does not include."""
 QUOTA_PPM_MIN: Final = 50_000
 """On a hot node, a snapshot takes about 20 s at this share of a core."""
+_UNAFFORDABLE: Final = "it cannot pay for the snapshot; add energy with `maxwell fund`"
 
 
 class Market(NamedTuple):
@@ -80,7 +81,7 @@ class Suspension:
 
     Attributes:
         hold: the current hold, if any.
-        pause_failure: why the VM is frozen in memory, although its user has paused it.
+        pause_failure: why the VM is frozen in memory, although it is paused.
     """
 
     def __init__(
@@ -124,7 +125,13 @@ class Suspension:
 
     @property
     def _is_paused(self) -> bool:
-        return self._entry.is_paused_by_user and self._monitor.is_running
+        entry = self._entry
+        return (entry.is_paused_by_user or entry.held_credits > 0) and self._monitor.is_running
+
+    @property
+    def _is_frozen(self) -> bool:
+        """Whether the VM is paused and its runner has no more work to do."""
+        return self._is_paused and (self._monitor.phase == "suspended" or not self.is_due)
 
     @property
     def resume_credits(self) -> int:
@@ -203,9 +210,7 @@ class Suspension:
                 self.release("it did not get enough CPU time")
             elif monitor.phase != "suspending" and self._cannot_pay(slot, market):
                 self.release("it cannot pay for the snapshot")
-        needs_snapshot = self._is_paused and monitor.phase == "running" and not self._vm.is_broke
-        if needs_snapshot and self._cannot_pay(slot, market):
-            self.pause_failure = "it cannot pay for the snapshot; add energy with `maxwell fund`"
+        self._check_pause(slot, market)
         if monitor.phase == "suspended":
             self._update_suspended()
         elif monitor.phase == "running" and self.is_due and market.has_capacity:
@@ -218,6 +223,25 @@ class Suspension:
         if self._entry.is_paused_by_user and self._vm.state != previous:
             # After a crash, the job's row says whether its checkpoint may be resumed.
             self._engine.usage_store.save(self._entry, is_reservation=False)
+
+    def _check_pause(self, slot: Slot, market: Market) -> None:
+        """Records whether a paused VM has to stay in memory, and when it has come to rest."""
+        entry = self._entry
+        # Nobody repeats the pause of a held VM, so it tries again once it has been funded.
+        awaits_funds = self.pause_failure == _UNAFFORDABLE and not entry.is_paused_by_user
+        if awaits_funds or not self._is_paused:
+            self.pause_failure = ""
+        needs_snapshot = self._monitor.phase == "running" and not self._vm.is_broke
+        if self._is_paused and needs_snapshot and self._cannot_pay(slot, market):
+            self.pause_failure = _UNAFFORDABLE
+        if entry.calls is not None and entry.held_credits:
+            if self.pause_failure:
+                self._warn_in_memory(self.pause_failure)
+            if self._is_frozen and entry.is_paused:
+                entry.calls.hold.on_frozen()
+
+    def _warn_in_memory(self, why: str) -> None:
+        self._monitor.warn(f"it was paused in memory, where it pays full rent: {why}")
 
     def _update_suspended(self) -> None:
         monitor = self._monitor
@@ -251,7 +275,7 @@ class Suspension:
             self.pause_failure = why
         if self._vm.is_broke:
             self._vm.is_broke, self._stays_in_memory = False, True
-            self._monitor.warn(f"it was paused in memory, where it pays full rent: {why}")
+            self._warn_in_memory(why)
         self.release(why)
 
     @staticmethod
@@ -337,9 +361,7 @@ class Suspension:
     def _refresh_reserve(self) -> int:
         """Updates the job's pause reserve, and returns the amount that its cell must not spend."""
         self._entry.pause_reserve_credits = self._pause_reserve()
-        is_at_rest = self._monitor.phase == "suspended" or not self.is_due
-        is_frozen = self._is_paused and is_at_rest
-        return WHOLE_BALANCE if is_frozen else self._entry.pause_reserve_credits
+        return WHOLE_BALANCE if self._is_frozen else self._entry.pause_reserve_credits
 
     def _send_reserve(self, overrun_max_uj: int) -> None:
         entry, sent_uj, self._overrun_max_uj = self._entry, self._overrun_max_uj, overrun_max_uj
