@@ -1,6 +1,7 @@
 """`exclude`, `.maxwellignore` and a job's own repository, in each mode that copies files."""
 
 import os
+import re
 
 import pytest
 
@@ -15,19 +16,22 @@ SLOW = pytest.mark.slow
 SCRIPT = f"""set -e; export {" ".join(map("=".join, ENVIRON.items()))}
 found=$(ls); echo $found > seen; mkdir target; echo job | tee target/new a.key > .maxwellignore
 git init -q r; cd r; {COMMIT}; git config core.fsmonitor 'touch ran'"""
+IGNORED = "target/\n.a, b\nscript # mistaken\n"
 JOB = ("--exclude", "*.key", "--energy-max", "10kJ", "--", "sh", "script")
 
 
 @pytest.fixture
 def work(tmp_path):
-    tree = {".maxwellignore": "target/", "target/big": "", "a.key": "host", "script": SCRIPT}
+    tree = {".maxwellignore": IGNORED, "target/big": "", "a.key": "host", "script": SCRIPT}
+    tree[".a, b"] = ""
     os.truncate(write_tree(tmp_path / "work", tree) / "target/big", 20 << 30)
     return tmp_path / "work"
 
 
 def check(done, work):
     assert done.code == 0, done.err
-    assert shell(work, "cat seen a.key .maxwellignore; ls target") == "script\nhosttarget/big\n"
+    assert shell(work, "cat seen a.key .maxwellignore; ls target") == f"script\nhost{IGNORED}big\n"
+    assert set(re.findall(r"ignore:(\d): pattern", done.err)) == {"3"}
     assert not list(work.glob("a.key.*"))
     assert shell(work / "r", "git status -s; git log --format=%s; ls") == "first\nf\n"
     for text in ("matches --exclude", "'a.key'", "'target'", "commented out"):
@@ -56,6 +60,7 @@ def test_command_that_is_not_copied_is_rejected(shared_deployment, work):
 )
 def test_vm(kind, work, tmp_path):
     if kind == "command":
+        assert "ignore:3: pattern" in cli("run", "-q", "--vm", "--", "true", cwd=work).err
         done = cli("run", "--vm", *JOB, cwd=work)
     elif kind == "fleet":
         process = {"name": "job", "command": ["sh", "script"], "vm": True, "folder": "work"}
@@ -66,7 +71,13 @@ def test_vm(kind, work, tmp_path):
         submit = ("submit", "--vm", "--wait", "--input", "script", "--funds", "1kJ")
         with deploy(kind.replace("tenant", "node"), tmp_path, (*HTTPS, ALLOW)) as nodes:
             if kind == "tenant":
-                done = Tenant.issue(nodes.home).cli(*submit, *JOB, cwd=work)
+                tenant = Tenant.issue(nodes.home)
+                done = tenant.cli(*submit, *JOB, cwd=work)
+                with tenant.connect() as node, pytest.warns(UserWarning, match="ignore:3: "):
+                    node.submit(["true"], vm=True, cwd=work, funds="1kJ").wait()
             else:
-                done = cli(*submit, "--carry", "--node", nodes.home.state, *JOB, cwd=work)
+                submit += ("--node", nodes.home.state)
+                done = cli(*submit, "--carry", *JOB, cwd=work)
+                plain = cli(*submit, "--", "true", cwd=work).err
+                assert ("ignore:3: " in plain, "cannot be sent" in plain) == (True, False)
     check(done, work)

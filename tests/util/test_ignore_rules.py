@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from maxwell.config.exclusion_warnings import WARNINGS_MAX, exclusion_warnings
 from maxwell.config.exclusions import directory_patterns
 from maxwell.errors import ConfigError
 from maxwell.util.archive.ignore_rules import IgnoreRules, parse_pattern, patterns_below
@@ -103,6 +104,64 @@ def test_unusable_file_is_rejected(tmp_path, script, message):
     shell(tmp_path, f"{script} .maxwellignore")
     with pytest.raises(ConfigError, match=message):
         directory_patterns(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("line", "match", "cause"),
+    [
+        ("secrets.txt  # passwords", None, "comment"),
+        ("secrets.txt\t#passwords, keys", None, "comment"),
+        ("  private.key", None, "indent"),
+        ("! private.key", " private.key", "indent"),
+        (r"data\raw", "dataraw", "backslash"),
+        (r"data\*.csv", "data*.csv", "backslash"),
+        ("C:/Users/me/key", None, "relative"),
+        ("~/key", None, "relative"),
+        ("key\t", None, "tab"),
+        ("key\xa0", None, "invisible"),
+        ("\ufeffkey", None, "invisible"),
+        ('"Client notes/"', None, "quotes"),
+        ("“key”", None, "quotes"),
+        ("*.log, *.tmp", "a.log, b.tmp", "lists"),
+        ("*.log *.tmp", "a.log b.tmp", "lists"),
+        ("a.key b.key", None, "lists"),
+        ("build;dist", "excluded/build;dist", "lists"),
+        ("*.{log,tmp}", "deep/a.{log,tmp}", "braces"),
+        ("- key", None, "bullet"),
+    ],
+)
+def test_mistaken_line_is_warned_about_unless_it_matches(tmp_path, line, match, cause):
+    write_tree(tmp_path, {".maxwellignore": f"# note\nexcluded/\n{line}\n", "key": ""})
+    (warning,) = exclusion_warnings(tmp_path)
+    start, _, end = warning.partition(" matches nothing; ")
+    assert (start, cause in end) == (f"{tmp_path}/.maxwellignore:3: pattern {line!r}", True)
+    write_tree(tmp_path, {match or line: ""})
+    assert exclusion_warnings(tmp_path) == []
+
+
+def test_usual_lines_need_not_match(tmp_path):
+    lines = ["*.py[cod]", "*.py,cover", "*$py.class", r"\#*\#", r"z\[1]", "[ ,]x", "key  ", "é/"]
+    lines += ["Network Trash Folder", "Read me.txt", r"\ a\ ", "  # note", "\t", "!keep", "~$*"]
+    write_tree(tmp_path, {".maxwellignore": "\n".join(lines)})
+    assert exclusion_warnings(tmp_path) == []
+
+
+def test_warnings_cover_exclude_and_are_limited(tmp_path):
+    write_tree(tmp_path, {".maxwellignore": "".join(f" {n}\n" for n in range(900))})
+    warnings = exclusion_warnings(tmp_path, [f"{tmp_path}/key"])
+    assert (len(warnings), warnings[0].startswith("exclude: ")) == (WARNINGS_MAX, True)
+    assert warnings[-1].endswith(f"(and 881 more, from {tmp_path}/.maxwellignore:20)")
+
+
+def test_random_lines_are_rejected_or_checked(tmp_path):
+    generator, checked = random.Random(0), 0
+    write_tree(tmp_path, {"a/a": "", "!": "", " ": ""})
+    for _ in range(500):
+        line = "".join(generator.choices("a!# \t\\[]*/,{}", k=generator.randint(1, 6)))
+        (tmp_path / ".maxwellignore").write_text(line)
+        with suppress(ConfigError):
+            checked += len(exclusion_warnings(tmp_path))
+    assert checked
 
 
 def test_hint_names_the_largest_directory(tmp_path):

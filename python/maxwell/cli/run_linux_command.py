@@ -138,8 +138,8 @@ def _run(
                 _print_status(published_text(entry.name, port, host_port))
             for note in budget_notes(entry.config):
                 _print_status(note)
-            for warning in entry.warnings:
-                _print_status(f"warning: {warning}")
+        for warning in entry.admitted.warnings if settings.quiet else entry.warnings:
+            _print_status(f"warning: {warning}")
 
     def start() -> None:
         if run_dir is not None:

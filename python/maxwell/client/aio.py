@@ -29,7 +29,7 @@ from maxwell.api.models import (
 )
 from maxwell.api.node_address import Address, find_node, unreachable_error
 from maxwell.client import requests
-from maxwell.client.handle import START_POLL_S, Handle, ignore_warning, published_ports
+from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
 from maxwell.client.keepalive import keep_alive
 from maxwell.client.log_decoder import LineDecoder, OutputCollector
 from maxwell.client.submission import Terms, client_submission, fleet_submission
@@ -70,7 +70,7 @@ class AsyncNode:
 
     Attributes:
         on_warning: called with each warning about files that were not uploaded or written back.
-            Unless it is set, `copy_in` and `copy_out` use `warnings.warn`.
+            Unless it is set, `copy_in`, `copy_out` and mistaken exclusions use `warnings.warn`.
         missing_nodes: the cluster nodes whose data the last response lacks, separated by commas;
             `all peers` if the node has no contact with its cluster.
     """
@@ -222,14 +222,15 @@ class AsyncNode:
         """Uploads a VM's working directory, and returns the submission that refers to it."""
         from tempfile import NamedTemporaryFile
 
-        from maxwell.client.work_directory import pack_directory
+        from maxwell.client.work_directory import check_exclusions, pack_directory
 
         with NamedTemporaryFile(prefix="maxwell-directory-", suffix=".tar") as archive:
-            work, content, warnings = await asyncio.to_thread(pack_directory, work, archive)
+            packed, content, warnings = await asyncio.to_thread(pack_directory, work, archive)
+            always_warn(self.on_warning, await asyncio.to_thread(check_exclusions, work))
             for text in warnings:
                 self.on_warning(text)
-            await self._upload(work.directory, content)
-        return work
+            await self._upload(packed.directory, content)
+        return packed
 
     async def _upload(self, digest: str, content: UploadFile) -> None:
         """Uploads a file unless the node already has it."""

@@ -7,9 +7,8 @@ import tarfile
 from contextlib import aclosing, closing, contextmanager, suppress
 from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Final, Generic, TypeVar
-from warnings import warn
 
-from maxwell.client.handle import ignore_warning
+from maxwell.client.handle import always_warn
 from maxwell.errors import MaxwellError, ModuleError, NodeError, error_of
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.write_back.report import Report
@@ -147,9 +146,7 @@ class Download(Generic[T]):
 
 def _warn(node: SyncNode | AsyncNode, texts: list[str]) -> None:
     """Reports omitted files even without a handler, because the caller has asked for them."""
-    report = warn if node.on_warning is ignore_warning else node.on_warning
-    for text in texts:
-        report(text)
+    always_warn(node.on_warning, texts)
 
 
 @contextmanager

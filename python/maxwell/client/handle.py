@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
+from warnings import warn
 
 from maxwell.client.requests import returncode
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from maxwell.api.models import Process
 
 START_POLL_S: Final = 0.1
@@ -43,3 +46,10 @@ def published_ports(status: Process) -> dict[int, int] | None:
 
 def ignore_warning(_text: str) -> None:
     """The default `on_warning` of a client."""
+
+
+def always_warn(on_warning: Callable[[str], None], texts: Iterable[str]) -> None:
+    """Gives warnings that must not be lost, with `warnings.warn` unless there is a handler."""
+    report = warn if on_warning is ignore_warning else on_warning
+    for text in texts:
+        report(text)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
 from maxwell.client.upload_selection import UploadFile, digest_and_size
+from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import ConfigError
@@ -101,6 +102,11 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     files = {str(directory): digest} if "count" in process else {}  # A retry uploads it again.
     work = replace(work, process=process, directory=digest, files=files, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
+
+
+def check_exclusions(work: Submission) -> list[str]:
+    """Returns warnings about patterns that may let `pack_directory` send unintended files."""
+    return exclusion_warnings(local_directory(work), requested_patterns(work.process))
 
 
 def _origin(directory: Path) -> str:

@@ -49,9 +49,23 @@ def directory_patterns(directory: Path, exclude: Sequence[str] = ()) -> tuple[st
     Raises:
         ConfigError: MX1002 if the file is unreadable, MX1006 if it is invalid.
     """
+    file, found = directory / IGNORE_FILE, numbered_patterns(directory)
+    if not found:
+        return tuple(exclude)
+    patterns = without_repeats([*found, *exclude])
+    if problem := _size_problem(patterns):
+        raise ConfigError(f"{file}: {problem}", code="MX1006", hint=_SIZE_HINT)
+    for line, number in found.items():
+        if problem := _syntax_problem(line):
+            raise ConfigError(f"{file}:{number}: {problem}", code="MX1006", hint=_SYNTAX_HINT)
+    return patterns
+
+
+def numbered_patterns(directory: Path) -> dict[str, int]:
+    """Returns each unvalidated pattern of a directory's ignore file, in order of its last line."""
     file = directory / IGNORE_FILE
     if not os.path.lexists(file):
-        return tuple(exclude)
+        return {}
     if file.is_symlink():  # A job could rewrite the target, and later jobs would receive more.
         raise ConfigError(
             f"{file} must not be a symlink",
@@ -59,16 +73,12 @@ def directory_patterns(directory: Path, exclude: Sequence[str] = ()) -> tuple[st
             hint="replace it with a copy of its target",
         )
     text = read_text(file, what="ignore file", such_as=IGNORE_FILE, too_long=_SIZE_HINT)
-    lines = text.split("\n")
-    found = [line for line in lines if line.strip(" ") and not line.startswith("#")]
-    patterns = without_repeats([*found, *exclude])
-    if problem := _size_problem(patterns):
-        raise ConfigError(f"{file}: {problem}", code="MX1006", hint=_SIZE_HINT)
-    for line in dict.fromkeys(found):
-        if problem := _syntax_problem(line):
-            where = f"{file}:{lines.index(line) + 1}"
-            raise ConfigError(f"{where}: {problem}", code="MX1006", hint=_SYNTAX_HINT)
-    return patterns
+    found: dict[str, int] = {}
+    for number, line in enumerate(text.split("\n"), 1):
+        if line.strip(" ") and not line.startswith("#"):
+            found.pop(line, None)
+            found[line] = number
+    return found
 
 
 def _size_problem(patterns: Sequence[str]) -> str:

@@ -135,7 +135,7 @@ class Engine(ABC):
         entry.registered_s = self.clock.source.wall_s()
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
-            entry.warnings = self.driver_of(process).start_warnings(process)
+            entry.warnings = [*self.driver_of(process).start_warnings(process), *admitted.warnings]
         self.processes.add(entry)
         return entry
 

@@ -20,7 +20,7 @@ from maxwell.gateway.bypass_detection import gateway_variables, retained_keys
 from maxwell.units import format_bytes
 from maxwell.util.write_back.git.active_paths import GIT_VARIABLES
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
-from maxwell.vm.files.shares import plan_shares
+from maxwell.vm.files.shares import plan_shares, share_warnings
 from maxwell.vm.images.boot_files import boot_files
 from maxwell.vm.images.process import interactive_command, process_variables, resolve_process
 from maxwell.vm.images.store import resolve_image
@@ -60,6 +60,7 @@ class PreparedVm(NamedTuple):
     sandbox: tuple[str, ...]
     excluded: tuple[str, ...] = ()
     """The host paths to leave out. A checkpoint remembers its own."""
+    warnings: tuple[str, ...] = ()
 
 
 class VmLaunch(NamedTuple):
@@ -107,7 +108,8 @@ def prepare_vm(
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), disk_bytes, progress)
     template = ensure_template(machine, sandbox, progress)
     excluded = tuple(path for share in shares for path in share.excluded)
-    return PreparedVm(machine, image, str(template), sandbox, excluded)
+    warnings = share_warnings(shares, spec)
+    return PreparedVm(machine, image, str(template), sandbox, excluded, warnings)
 
 
 def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:

@@ -38,6 +38,7 @@ from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pi
 from maxwell.cluster.transport.payload_limit import check_new_job
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
+from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
@@ -108,6 +109,13 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
     return retry_submission(submission, parsed.tasks)
 
 
+async def _exclusion_warnings(submission: api.Submission) -> list[str]:
+    if (path := carried_directory(submission)) is None:
+        return []
+    requested = requested_patterns(submission.process)
+    return await asyncio.to_thread(exclusion_warnings, path, requested)
+
+
 class SubmissionRouter:
     """Routes submissions to the cluster or the local engine.
 
@@ -156,8 +164,9 @@ class SubmissionRouter:
             packed = await asyncio.to_thread(directories.pack, path, patterns)
         if any(encodable(name) != name for name in excluded):
             raise ConfigError(f"{path} has a repository or environment whose path is not UTF-8")
+        warnings = (*await _exclusion_warnings(submission), *packed.warnings)
         return CarriedDirectory(
-            self._member.name, str(path), packed.digest, tuple(packed.warnings), excluded, patterns
+            self._member.name, str(path), packed.digest, warnings, excluded, patterns
         )
 
     async def submit(
@@ -227,15 +236,17 @@ class SubmissionRouter:
         needs_reservation = config.restart != "never" and not is_retry
         if needs_reservation and await member.billing.balance(config.account) < 2 * config.funds_uj:
             return f"account {config.account!r} cannot reserve --funds again for a restart"
+        carried = replace(submission, carry=True)
         try:
-            job = await self._prepare(replace(submission, carry=True), None)
+            job = await self._prepare(carried, None)
+            harmless = await _exclusion_warnings(carried)
         except MaxwellError as error:  # The engine reports it if it also affects a pinned VM.
             return error.message
         except OSError as error:
             return f"failed to store its files: {error.strerror}"
         if job is None:
             return "only this node accepts its reward"
-        if job.row.warnings:
+        if set(job.row.warnings).difference(harmless):
             return "its directory has files that cannot be sent, such as symlinks that leave it"
         assert job.row.vm is not None
         providers = reconciler.metrics.providers

@@ -255,7 +255,11 @@ class BatchManager:
             Path(request.folder),
             self._clock.wall_s(),
             cluster_job=request.cluster_job,
-            warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
+            warnings=(
+                *self._engine.driver_of(config).start_warnings(config),
+                *admitted.warnings,
+                *request.warnings,
+            ),
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
         )

@@ -59,6 +59,8 @@ class PreparedWorkload(msgspec.Struct, frozen=True):
     artifact: Path
     info: ModuleInfo
     vm: AdmittedVm | None = None
+    warnings: tuple[str, ...] = ()
+    """The warnings about the directories that a VM receives."""
 
     @property
     def admission_credits(self) -> int:

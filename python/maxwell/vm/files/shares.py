@@ -14,20 +14,21 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns
 from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import check_directories, check_working_directory
 from maxwell.util.archive.ignore_rules import IgnoreRules, patterns_below
 from maxwell.util.cache_dir import cache_dir
-from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, walk_share
+from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, originals, walk_share
 from maxwell.vm.spec import Share
 from maxwell.vm.storage import vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from maxwell.config.schema import DirConfig
+    from maxwell.config.schema import DirConfig, ProcessConfig
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.util.archive.directory_walk import TreeEntry
 
@@ -83,6 +84,17 @@ def plan_shares(
             if ".." not in name.parts and not any(map(name.is_relative_to, shares)):
                 shares[name] = msgspec.structs.replace(share, guest=str(name))
     return tuple(shares.values())
+
+
+def share_warnings(shares: Sequence[Share], spec: ProcessConfig) -> tuple[str, ...]:
+    """Checks each share's exclusions. The sender has checked an uploaded or carried directory."""
+    is_copy = bool(spec.directory_id or spec.guest_folder)
+    return tuple(
+        warning
+        for host, index in originals(shares).items()
+        if index or not is_copy
+        for warning in exclusion_warnings(Path(host), () if index else spec.exclude)
+    )
 
 
 class _Layout:

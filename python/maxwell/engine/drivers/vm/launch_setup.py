@@ -8,6 +8,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
 from maxwell.engine.core.vm_status import VmStatus
 from maxwell.engine.drivers.process.launch_setup import LaunchSpec, listeners_of, open_services
@@ -62,7 +64,7 @@ def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
     machine = prepared.machine
     dumped_bytes = machine.memory_mib << 20 if machine.backend.monitor == "firecracker" else 0
     backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated, dumped_bytes)
-    return admitted_image(machine.image_digest, backend)
+    return replace(admitted_image(machine.image_digest, backend), warnings=prepared.warnings)
 
 
 def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:
