@@ -23,7 +23,7 @@ from executor.sandbox import skip_without_sandbox
 from maxwell.cli.commands.exec import command
 from maxwell.client.aio import connect
 from maxwell.client.sync import SyncProcess
-from maxwell.daemon.http.exec_slots import PER_JOB_MAX
+from maxwell.daemon.http.exec_slots import STREAMS
 from maxwell.errors import ConfigError, NodeError
 from support.open_transfers import check_failure, check_survival
 from support.program import CODE, HANG_S, assert_refused, await_true, environment, maxwell
@@ -227,18 +227,19 @@ def test_http_routes_and_limits(daemon: DaemonProcess, job: SyncProcess) -> None
             return filter(None, map(json.loads, stack.enter_context(opened)))
 
         events = list(post(f"{job.name}/exec", command=["cat"], input="é"))
-        assert events[1:] == [{"stdout": "é"}, {"exit_code": 0}]
-        streams = [post("other/exec", command=["cat"], stdin=True) for _ in range(PER_JOB_MAX)]
-        with pytest.raises(NodeError, match=f"{PER_JOB_MAX} per job"):
+        assert events[2:] == [{"stdout": "é"}, {"exit_code": 0}]
+        streams = [post("other/exec", command=["cat"], stdin=True) for _ in range(STREAMS.per_job)]
+        with pytest.raises(NodeError, match=f"{STREAMS.per_job} per job"):
             other.exec(["true"])
         job.exec(["true"], check=True)
+        other.write_file("short", "requests still work")
         exec_id = next(streams[-1])["id"]
         with pytest.raises(NodeError, match="no command with the ID"):
             post(f"{job.name}/exec/{exec_id}", signal=9)
         with pytest.raises(ConfigError, match="signal"):
             post(f"other/exec/{exec_id}", signal=99)
         post(f"other/exec/{exec_id}", input="a", close_stdin=True)
-        assert list(streams[-1]) == [{"stdout": "a"}, {"exit_code": 0}]
+        assert list(streams[-1])[1:] == [{"stdout": "a"}, {"exit_code": 0}]
 
     def has_free_slots() -> bool:
         try:

@@ -7,6 +7,7 @@ import random
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
@@ -14,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance import only
+from conformance import only, sandbox_checks
 from conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy, output_of
 from conformance.modes import DAEMON_MODES
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
@@ -80,6 +81,14 @@ def sandbox_requests(exec_id):
         ("POST", f"/exec/{exec_id}", b'{"input": "intruder"}'),
         ("GET", "/archive?path=.", b""),
         ("PUT", "/archive?path=.", bytes(1024)),
+        ("GET", "/exec", b""),
+        ("POST", "/exec/2", b'{"signal": 9}'),
+        ("GET", "/files?path=.", b""),
+        ("POST", "/files", b'{"action": "mkdir", "path": "a"}'),
+        ("GET", "/files/data?path=a", b""),
+        ("PUT", "/files/data?path=a", b""),
+        ("GET", "/files/events?path=.", b""),
+        ("POST", "/ports/80", b""),
     ]
 
 
@@ -140,6 +149,56 @@ def test_commands_and_copies_run_in_the_job_and_are_billed_to_it(nodes, connect,
 
 
 @only(*DAEMON_MODES)
+def test_detached_commands_files_and_ports_of_a_confined_job(nodes, connect, start):
+    node = connect(nodes.home)
+    job = node.process(start(connect(nodes.worker), confine=True).name)
+    sandbox_checks.check_detached_commands(node, job)
+    sandbox_checks.check_files(node, job)
+    sandbox_checks.check_ports(node, job)
+    with rejected("MX1009", "another user"):
+        job.exec("true", user="12345")
+    api = sandbox_checks.Api(node, job)
+    with ThreadPoolExecutor(100) as pool:
+        assert set(pool.map(lambda n: api.put(f"burst/{n}", b"a")[0], range(100))) == {200}
+
+    command = ("exec", "--node", nodes.home.state)
+    pid = output_of(*command, "-di", job.name, "--", "head", "-c1").strip()
+    assert output_of(*command, "--list", job.name) == f"{pid}\thead -c1\n"
+
+    async def use_asyncio():
+        async with maxwell.connect(nodes.home.state) as client:
+            same = client.process(job.name)
+            other = await same.exec_detached("cat", stdin=True)
+            assert [found.pid for found in await same.exec_list()] == [int(pid), other]
+            async with same.exec_attach(int(pid)) as attached:
+                await attached.write("a")
+                assert [part async for part in attached] == [(1, b"a")]
+
+    asyncio.run(use_asyncio())
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("vm_environment")
+def test_vm_serves_other_users_and_survives_its_commands(stack, connect, start, tmp_path_factory):
+    nodes = stack.enter_context(deploy("node", tmp_path_factory.mktemp("node")))
+    node = connect(nodes.home)
+    job = start(node, ["/proc/self/exe", "idle"], vm=True, user="root", memory_max="128MiB")
+    sandbox_checks.check_users(node, job)
+    sandbox_checks.check_detached_commands(node, job)
+    sandbox_checks.check_files(node, job)
+    sandbox_checks.check_ports(node, job)
+    sandbox_checks.check_memory_limit(job)
+    pid = job.exec_detached(["head", "-c1"], stdin=True)
+    job.pause()
+    job.resume()
+    with job.exec_attach(pid) as attached:
+        attached.write("a")
+        assert sandbox_checks.output(attached) == b"a"
+    job.exec("kill $(cat /sys/fs/cgroup/command/main/cgroup.procs)")
+    assert job.wait().exit_code == 0
+
+
+@only(*DAEMON_MODES)
 def test_jobs_without_a_sandbox_are_rejected_by_name(nodes, connect, start):
     home, worker = connect(nodes.home), connect(nodes.worker)
     jobs = {
@@ -151,6 +210,8 @@ def test_jobs_without_a_sandbox_are_rejected_by_name(nodes, connect, start):
             job.exec("true")
         with rejected("MX1009", f"^cp is not supported .* {kind}"):
             job.read_file("file")
+        for request in sandbox_requests("id"):
+            assert failure(home, job.name, *request)[0] == "MX1009", request
     assert "`maxwell run`" in cli("exec", "--node", nodes.home.state, "absent", "--", "true").err
 
 

@@ -10,15 +10,14 @@ import signal
 import socket
 import subprocess
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
-from contextvars import copy_context
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest
-from maxwell.daemon.http import exec_slots, grant_auth, job_exec
+from maxwell.daemon.http import exec_slots, job_exec
 from maxwell.daemon.http.exec_connection import ExecConnection, encode_command
 from maxwell.errors import ConfigError, NodeError
 from maxwell.vm.protocol import EXITED, STDERR, STDOUT, WINDOW_BYTES, Kind, encode
@@ -259,15 +258,27 @@ async def test_small_frames_are_merged_and_do_not_starve_other_requests() -> Non
     assert 10 < len(sizes) < 100
 
 
-def test_tenants_cannot_take_the_owners_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(exec_slots, "PER_NODE_MAX", 1)
-    slots, tenant = exec_slots.ExecSlots(), copy_context()
-    tenant.run(grant_auth._IS_GRANT_ONLY.set, True)
-    with ExitStack() as stack:
-        tenant.run(stack.enter_context, slots.hold("first", 1))
-        with pytest.raises(NodeError, match="1 per node"):
-            tenant.run(stack.enter_context, slots.hold("second", 2))
-        stack.enter_context(slots.hold("owners", 3))
+@in_loop
+async def test_tenants_cannot_take_the_owners_slots() -> None:
+    slots, pool = exec_slots.ExecSlots(), exec_slots.STREAMS._replace(per_grant=1, per_node=2)
+    await slots.acquire(pool, exec_slots.Occupant("first", 1, "a", True))
+    with pytest.raises(NodeError, match="1 per grant"):
+        await slots.acquire(pool, exec_slots.Occupant("second", 2, "a", True))
+    await slots.acquire(pool, exec_slots.Occupant("third", 3, "b", True))
+    with pytest.raises(NodeError, match="2 per node"):
+        await slots.acquire(pool, exec_slots.Occupant("fourth", 4, "c", True))
+    await slots.acquire(pool, exec_slots.Occupant("owners", 5, "", False))
+
+
+@in_loop
+async def test_earlier_agent_is_recognized_by_its_answer_to_the_probe() -> None:
+    ours, theirs = socket.socketpair()
+    frames = encode_command(ExecRequest(command=["true"], detach=True))
+    with theirs:
+        theirs.sendall(encode(Kind.DATA, STDERR, b'maxwell: cannot run "": No such file\n'))
+        connection = ExecConnection(*await asyncio.open_unix_connection(sock=ours), frames)
+        with closing(connection), pytest.raises(ConfigError, match="earlier release"):
+            await connection.read()
 
 
 def random_frames(rng: random.Random, kinds: list[Kind]) -> bytes:
@@ -285,7 +296,7 @@ def random_frames(rng: random.Random, kinds: list[Kind]) -> bytes:
 async def test_fuzzed_frames_from_the_agent(caplog: pytest.LogCaptureFixture) -> None:
     rng, kinds = random.Random(2), [Kind.DATA, Kind.CREDIT, Kind.RESET, Kind.EXITED] * 9 + [*Kind]
     for _ in range(1_000):
-        with suppress(NodeError):
+        with suppress(NodeError, ConfigError):
             assert await receive(random_frames(rng, kinds) + SUCCESS) in range(256)
     assert "ExecConnection" not in caplog.text  # No task ended with an exception.
 

@@ -1,6 +1,5 @@
 //! Starts the command in a cgroup, signals it, and ends the processes that outlive it.
 
-use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +21,10 @@ use crate::streams::{STDERR, STDIN, STDOUT, Streams};
 use crate::user::{self, User};
 use crate::{boot, sys};
 
-const CGROUP: &str = "/sys/fs/cgroup/command";
+pub(crate) const CGROUP: &str = "/sys/fs/cgroup/command";
+// The children of `CGROUP`. The OOM killer ends all of the first, but single processes of the second.
+const MAIN: &str = "main";
+const EXEC: &str = "exec";
 const PROCESSES_MAX: usize = 4096;
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const FREEZE_POLLS_MAX: u32 = 500;
@@ -51,7 +53,6 @@ pub(crate) struct Command {
     /// Keeps the terminal open until the exit, because a process can reopen it as `/dev/tty`.
     terminal: Option<OwnedFd>,
     pid: Option<i32>,
-    exec_servers: BTreeSet<i32>,
     /// The main process's exit code or negated signal number, and the time of its exit.
     exit: Option<(i32, Instant)>,
     is_terminating: bool,
@@ -61,7 +62,11 @@ pub(crate) struct Command {
 pub(crate) fn create_cgroup() -> io::Result<()> {
     fs::create_dir(CGROUP)?;
     write_cgroup("pids.max", &PROCESSES_MAX.to_string())?;
-    write_cgroup("memory.oom.group", "1")
+    write_cgroup("cgroup.subtree_control", "+memory")?;
+    for child in [MAIN, EXEC] {
+        fs::create_dir(format!("{CGROUP}/{child}"))?;
+    }
+    write_cgroup(&format!("{MAIN}/memory.oom.group"), "1")
 }
 
 pub(crate) fn set_frozen(is_frozen: bool) -> io::Result<()> {
@@ -108,7 +113,11 @@ impl Command {
     /// Applies a START frame, and opens the standard streams.
     pub(crate) fn configure(&mut self, mut frame: Frame, streams: &mut Streams) -> io::Result<()> {
         let flags = frame.argument;
-        write_cgroup("memory.max", &u64::from_le_bytes(frame.take()?).to_string())?;
+        let limit = u64::from_le_bytes(frame.take()?).to_string();
+        // Runtimes that size their heap by the limit look for it in their own cgroup.
+        for directory in [".", MAIN, EXEC] {
+            write_cgroup(&format!("{directory}/memory.max"), &limit)?;
+        }
         umask(Mode::from_bits_truncate(u32::from_le_bytes(frame.take()?)));
         self.directory = OsStr::from_bytes(frame.payload).into();
         self.has_terminal = flags & CONTROLLING_TERMINAL != 0;
@@ -143,7 +152,7 @@ impl Command {
         let (program, arguments) = self.arguments.split_first().ok_or_else(frame::malformed)?;
         user::grant_common_access([&stdin, &stdout, &stderr])?;
         self.user.prepare_directories(self.directory.as_ref())?;
-        let mut command = self.isolated(program)?;
+        let mut command = self.isolated(program, MAIN)?;
         command.args(arguments).stdin(stdin).stdout(stdout).stderr(stderr);
         if self.has_terminal {
             sys::give_terminal(&mut command);
@@ -161,22 +170,20 @@ impl Command {
         if self.pid.is_none() || self.exit.is_some() {
             return Err(io::Error::other("the job's command has exited"));
         }
-        let mut command = self.isolated("/proc/self/exe".as_ref())?;
+        let mut command = self.isolated("/proc/self/exe".as_ref(), EXEC)?;
         command.arg0("maxwell-vm-agent").arg("exec").process_group(0);
         command.stdin(connection).stdout(Stdio::null()).stderr(Stdio::null());
-        let server = command.spawn().map_err(|error| match error.kind() {
+        command.spawn().map(drop).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => boot::context(&self.directory.to_string_lossy(), error),
             _ => error,
-        })?;
-        self.exec_servers.insert(server.id().cast_signed());
-        Ok(())
+        })
     }
 
     /// Prepares a process with the job's environment, directory, cgroup and user.
-    fn isolated(&self, program: &OsStr) -> io::Result<process::Command> {
+    fn isolated(&self, program: &OsStr, cgroup: &str) -> io::Result<process::Command> {
         let mut command = process::Command::new(program);
         command.env_clear().envs(self.variables.iter().cloned()).current_dir(&self.directory);
-        let procs = File::options().write(true).open(format!("{CGROUP}/cgroup.procs"))?;
+        let procs = File::options().write(true).open(format!("{CGROUP}/{cgroup}/cgroup.procs"))?;
         sys::isolate_child(&mut command, procs.into(), self.user.clone());
         Ok(command)
     }
@@ -214,9 +221,6 @@ impl Command {
         let has_children = loop {
             match sys::wait_any() {
                 Ok(Some((pid, status))) if pid == main => self.on_status(status, outbox),
-                Ok(Some((pid, status))) if !libc::WIFSTOPPED(status) => {
-                    self.exec_servers.remove(&pid);
-                }
                 Ok(Some(_)) => {}
                 result => break result.is_ok(),
             }
@@ -225,27 +229,16 @@ impl Command {
         if !has_children {
             (self.pid, self.terminal) = (None, None);
             let is_oom = |line: &str| line.starts_with("oom_kill ") && line != "oom_kill 0";
-            let was_oom_killed = read_cgroup("memory.events").lines().any(is_oom);
+            let was_oom_killed = read_cgroup(&format!("{MAIN}/memory.events")).lines().any(is_oom);
             return Some(exit_payload(status, self.orphan_count, was_oom_killed));
         }
         if exited_at.elapsed() > TERM_DELAY + KILL_DELAY {
             signal_all(Signal::SIGKILL);
         } else if exited_at.elapsed() > TERM_DELAY && !self.is_terminating {
-            self.orphan_count = self.count_orphans();
+            self.orphan_count = read_cgroup(&format!("{MAIN}/cgroup.procs")).lines().count();
             self.terminate_all();
         }
         None
-    }
-
-    /// Counts the remaining processes, except for exec servers and their descendants.
-    fn count_orphans(&self) -> usize {
-        // The ancestors of a process that has exited meanwhile do not lead to init.
-        let is_orphan = |&pid: &i32| {
-            let ancestors = std::iter::successors(Some(pid), |&pid| parent_of(pid));
-            let outside = ancestors.take_while(|pid| !self.exec_servers.contains(pid));
-            self.exec_servers.is_empty() || outside.take(PROCESSES_MAX).any(|pid| pid == 1)
-        };
-        read_cgroup("cgroup.procs").lines().flat_map(str::parse).filter(is_orphan).count()
     }
 
     fn on_status(&mut self, status: i32, outbox: &mut Outbox) {
@@ -263,11 +256,6 @@ impl Command {
 pub(crate) fn exit_payload(status: i32, orphan_count: usize, was_oom_killed: bool) -> Vec<u8> {
     let counts = [status.to_le_bytes(), frame::length_field(orphan_count)];
     [counts.as_flattened(), &[was_oom_killed.into()]].concat()
-}
-
-fn parent_of(pid: i32) -> Option<i32> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    String::from_utf8_lossy(&stat).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Signals every process except init.

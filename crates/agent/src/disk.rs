@@ -25,11 +25,13 @@ const DISK_OPTIONS: &str = "nodioread_nolock,data_err=abort,errors=remount-ro,\
     discard,noinit_itable,no_prefetch_block_bitmaps";
 /// The scan for changes follows redirects, but expects every file in the upper layer to be whole.
 const OVERLAY_OPTIONS: &str = "redirect_dir=on,metacopy=off,index=off,xino=on";
-const SETTINGS: [(&str, &str); 4] = [
+const SETTINGS: [(&str, &str); 5] = [
     // Unwritten data is lost with the VM, and cannot be reclaimed.
     ("/proc/sys/vm/dirty_bytes", "67108864"),
     ("/proc/sys/vm/dirty_background_bytes", "16777216"),
     ("/proc/sys/vm/dirty_expire_centisecs", "500"),
+    // Each watcher of files has an instance.
+    ("/proc/sys/fs/inotify/max_user_instances", "1024"),
     // Renaming a directory with a longer path fails with EXDEV.
     ("/sys/module/overlay/parameters/redirect_max", "3900"),
 ];

@@ -26,6 +26,7 @@ pub(crate) const RESIZE: u8 = 22;
 pub(crate) const SYNC: u8 = 23;
 pub(crate) const QUIESCE: u8 = 24;
 pub(crate) const CONNECT: u8 = 25;
+pub(crate) const OPTIONS: u8 = 26;
 pub(crate) const USER: u8 = 31;
 // Guest to host.
 pub(crate) const READY: u8 = 32;
@@ -36,6 +37,7 @@ pub(crate) const OPEN: u8 = 36;
 pub(crate) const DATAGRAM: u8 = 37;
 pub(crate) const FILES_FAILED: u8 = 38;
 pub(crate) const QUIESCED: u8 = 39;
+pub(crate) const REFUSED: u8 = 40;
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct Frame<'a> {

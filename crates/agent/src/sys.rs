@@ -77,18 +77,24 @@ pub(crate) fn give_terminal(command: &mut Command) {
     }
 }
 
+/// Changes the identity of this process. It allocates nothing, so a forked child may call it.
+pub(crate) fn become_user(user: &User) -> io::Result<()> {
+    // SAFETY: the pointer and length describe the list of groups.
+    let has_failed = unsafe {
+        libc::setgroups(user.groups.len(), user.groups.as_ptr()) < 0
+            || libc::setgid(user.gid) < 0
+            || libc::setuid(user.uid) < 0
+    };
+    if has_failed { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
 /// Makes a child join a cgroup, become `user` and unblock all signals.
 pub(crate) fn isolate_child(command: &mut Command, cgroup_procs: OwnedFd, user: User) {
-    // SAFETY: the closure makes only async-signal-safe system calls, and owns the list of groups.
+    // SAFETY: the closure makes only async-signal-safe system calls.
     unsafe {
         command.pre_exec(move || {
             nix::unistd::write(&cgroup_procs, b"0")?;
-            if libc::setgroups(user.groups.len(), user.groups.as_ptr()) < 0
-                || libc::setgid(user.gid) < 0
-                || libc::setuid(user.uid) < 0
-            {
-                return Err(io::Error::last_os_error());
-            }
+            become_user(&user)?;
             Ok(SigSet::empty().thread_set_mask()?)
         });
     }

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from typing import Self, Unpack
 
+    from maxwell.api.exec_models import ExecCommand
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.retry import RetryTerms
@@ -470,6 +471,7 @@ class AsyncProcess(Handle):
         input: bytes | str | None = None,  # noqa: A002
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
+        user: str | None = None,
         timeout: float | None = None,  # noqa: ASYNC109 - the node enforces it
         check: bool = False,
         bytes_max: int = 1 << 30,
@@ -481,6 +483,7 @@ class AsyncProcess(Handle):
             input: the command's standard input.
             env: variables to add to the job's environment.
             cwd: the working directory, relative to the job's.
+            user: `NAME[:GROUP]`, or numbers, in a VM that runs as root.
             timeout: the seconds after which the command is ended, with exit code 124.
             check: whether a non-zero exit code raises `subprocess.CalledProcessError`.
             bytes_max: the most output to collect; more ends the command and raises `NodeError`.
@@ -497,6 +500,7 @@ class AsyncProcess(Handle):
             input=input,
             env=env,
             cwd=cwd,
+            user=user,
             timeout=timeout,
             check=check,
             bytes_max=bytes_max,
@@ -511,6 +515,7 @@ class AsyncProcess(Handle):
         size: tuple[int, int] | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
+        user: str | None = None,
         timeout: float | None = None,
     ) -> AbstractAsyncContextManager[AsyncExec]:
         """Starts a command as `exec` does. Leaving the `async with` block ends it.
@@ -530,8 +535,43 @@ class AsyncProcess(Handle):
             size=size,
             env=env,
             cwd=cwd,
+            user=user,
             timeout=timeout,
         )
+
+    async def exec_detached(
+        self,
+        command: str | Sequence[str],
+        *,
+        stdin: bool = False,
+        tty: bool = False,
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        user: str | None = None,
+        tag: str = "",
+    ) -> int:
+        """Starts a command that outlives this client, and returns its process ID in the job.
+
+        Raises `subprocess.CalledProcessError` if it cannot start.
+        """
+        from maxwell.client.exec_aio import detach
+
+        node, name = self._node, self.name
+        return await detach(
+            node, name, command, stdin=stdin, tty=tty, env=env, cwd=cwd, user=user, tag=tag
+        )
+
+    def exec_attach(self, pid: int) -> AbstractAsyncContextManager[AsyncExec]:
+        """Follows a detached command as `exec_stream` does, but leaves it running."""
+        from maxwell.client.exec_aio import stream
+
+        return stream(self._node, self.name, pid)
+
+    async def exec_list(self) -> list[ExecCommand]:
+        """Returns the detached commands that are running."""
+        from maxwell.client.exec_protocol import list_request
+
+        return await self._node.ask(list_request(self.name))
 
     async def read_file(self, path: str | os.PathLike[str], *, bytes_max: int = 1 << 30) -> bytes:
         """Reads a file in a running VM or confined job; fails if it exceeds `bytes_max`."""
@@ -553,11 +593,14 @@ class AsyncProcess(Handle):
         path: str | os.PathLike[str],
         *,
         follow_link: bool = False,
+        user: str | None = None,
     ) -> None:
         """Copies a local file or directory to `path` in a running job, as `maxwell cp` does."""
         from maxwell.client.job_files import copy_in
 
-        await copy_in(self.name, source, path, follow_link=follow_link).run_async(self._node)
+        await copy_in(self.name, source, path, follow_link=follow_link, user=user).run_async(
+            self._node
+        )
 
     async def copy_out(
         self,
@@ -565,11 +608,14 @@ class AsyncProcess(Handle):
         destination: str | os.PathLike[str],
         *,
         follow_link: bool = False,
+        user: str | None = None,
     ) -> None:
         """Copies the file or directory at `path` out of a running job, as `maxwell cp` does."""
         from maxwell.client.job_files import copy_out
 
-        await copy_out(self.name, path, destination, follow_link=follow_link).run_async(self._node)
+        await copy_out(self.name, path, destination, follow_link=follow_link, user=user).run_async(
+            self._node
+        )
 
     async def ports(self) -> dict[int, int]:
         """Waits for the job to start, and maps each published port to its node's loopback port."""

@@ -46,6 +46,15 @@ class AsyncExec:
             if output := self._state.feed(await _read_line(self._response)):
                 yield output
 
+    async def _wait_for_pid(self, command: str | Sequence[str]) -> int:
+        text = b""
+        while self._state.pid is None:
+            if self.exit_code is not None:
+                raise exec_protocol.start_failure(command, self._state, text)
+            if output := self._state.feed(await _read_line(self._response)):
+                text = output[1]
+        return self._state.pid
+
     async def write(self, data: bytes | str) -> bool:
         """Sends input, and returns whether the command accepts more. Requires `stdin=True`.
 
@@ -81,14 +90,14 @@ class AsyncExec:
 async def stream(
     node: AsyncNode,
     name: str,
-    command: str | Sequence[str],
+    command: str | Sequence[str] | int,
     *,
     stdin: bool = False,
     tty: bool = False,
     size: tuple[int, int] | None = None,
     **options: Unpack[ExecOptions],
 ) -> AsyncGenerator[AsyncExec]:
-    """Starts a command. Leaving the block ends it if it is still running."""
+    """Starts a command, or follows one by its process ID. Leaving ends it unless it is detached."""
     body = exec_protocol.start_body(command, options, stdin=stdin, tty=tty, size=size)
     path = requests.process_path(name, "/exec")
     async with node.opened(
@@ -97,6 +106,21 @@ async def stream(
         state = exec_protocol.ExecState(node.address, name)
         state.feed(await _read_line(response))
         yield AsyncExec(node, state, response)
+
+
+async def detach(
+    node: AsyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    stdin: bool = False,
+    tty: bool = False,
+    **options: Unpack[ExecOptions],
+) -> int:
+    """Starts a command that outlives the client, and returns its process ID."""
+    options["detach"] = True
+    async with stream(node, name, command, stdin=stdin, tty=tty, **options) as running:
+        return await running._wait_for_pid(command)  # pyright: ignore[reportPrivateUsage]
 
 
 async def run(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 import msgspec
 
-from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest, ExecStatus
+from maxwell.api.exec_models import ExecCommand, ExecEvent, ExecInput, ExecRequest, ExecStatus
 from maxwell.client import requests
 from maxwell.errors import ConfigError, NodeError, error_of
 
@@ -51,24 +51,32 @@ class ExecResult(msgspec.Struct, frozen=True):
 
 
 class ExecOptions(TypedDict, total=False):
-    """Extra variables, the working directory and the timeout in seconds of a command."""
+    """The settings of a command, as in `ExecRequest`. The timeout is in seconds."""
 
     env: Mapping[str, str] | None
     cwd: str | os.PathLike[str] | None
     timeout: float | None
+    user: str | None
+    detach: bool
+    tag: str
 
 
 def start_body(
-    command: str | Sequence[str],
+    command: str | Sequence[str] | int,
     options: ExecOptions,
     *,
     stdin: bool,
     tty: bool,
     size: tuple[int, int] | None,
 ) -> bytes:
-    """Encodes the request that starts a command. A string runs in `/bin/sh`."""
+    """Encodes the request that starts a command. A string runs in `/bin/sh`.
+
+    A number selects a detached command to follow.
+    """
     if unknown := options.keys() - ExecOptions.__optional_keys__:
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+    if isinstance(command, int):
+        return msgspec.json.encode(ExecRequest(attach=command, encoding="base64"))
     timeout = options.get("timeout")
     if timeout is not None and not 0 < timeout < math.inf:
         raise ConfigError(
@@ -85,6 +93,9 @@ def start_body(
         tty=tty,
         timeout_ms=None if timeout is None else math.ceil(timeout * 1_000),
         encoding="base64",
+        user=options.get("user") or "",
+        detach=options.get("detach", False),
+        tag=options.get("tag", ""),
     )
     request.size = size or request.size
     try:
@@ -95,6 +106,11 @@ def start_body(
             code="MX1004",
             hint="pass binary data as standard input",
         ) from None
+
+
+def list_request(job: str) -> requests.ApiRequest[list[ExecCommand]]:
+    path = requests.process_path(job, "/exec")
+    return requests.ApiRequest("GET", path, list[ExecCommand], is_long_poll=True)
 
 
 def split_input(data: bytes | str) -> Iterator[ExecInput]:
@@ -112,6 +128,7 @@ class ExecState:
         self._address = address
         self._job = job
         self._id = ""
+        self.pid: int | None = None
         self.exit_code: int | None = None
         self.timed_out = False
 
@@ -129,7 +146,7 @@ class ExecState:
             raise requests.connection_error(self._address, detail) from None
         if event.error is not None:
             raise error_of(event.error.code, event.error.message, hint=event.error.hint)
-        self._id = self._id or event.id
+        self._id, self.pid = self._id or event.id, self.pid or event.pid
         self.exit_code, self.timed_out = event.exit_code, event.timed_out
         return (_STDOUT if event.stdout else _STDERR, data) if data else None
 
@@ -160,6 +177,15 @@ class ExecOutput:
     def result(self, exit_code: int | None, *, timed_out: bool) -> ExecResult:
         assert exit_code is not None, "BUG: the output ended without an exit status"
         return ExecResult(exit_code, self._stdout.getvalue(), self._stderr.getvalue(), timed_out)
+
+
+def start_failure(command: str | Sequence[str], state: ExecState, text: bytes) -> Exception:
+    """Returns the error for a detached command that has ended without a process ID."""
+    from subprocess import CalledProcessError
+
+    error = CalledProcessError(state.exit_code or 1, command, b"", text)
+    error.add_note(text.decode(errors="replace"))
+    return error
 
 
 def require_success(command: str | Sequence[str], result: ExecResult) -> None:

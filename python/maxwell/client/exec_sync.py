@@ -52,6 +52,15 @@ class SyncExec:
             if output := self._read_event():
                 yield output
 
+    def _wait_for_pid(self, command: str | Sequence[str]) -> int:
+        text = b""
+        while self._state.pid is None:
+            if self.exit_code is not None:
+                raise exec_protocol.start_failure(command, self._state, text)
+            if output := self._read_event():
+                text = output[1]
+        return self._state.pid
+
     def write(self, data: bytes | str) -> bool:
         """Sends input, and returns whether the command accepts more. Requires `stdin=True`.
 
@@ -110,20 +119,35 @@ def _read_lines(response: HTTPResponse) -> Iterator[bytes]:
 def stream(
     node: SyncNode,
     name: str,
-    command: str | Sequence[str],
+    command: str | Sequence[str] | int,
     *,
     stdin: bool = False,
     tty: bool = False,
     size: tuple[int, int] | None = None,
     **options: Unpack[ExecOptions],
 ) -> Generator[SyncExec]:
-    """Starts a command. Leaving the block ends it if it is still running."""
+    """Starts a command, or follows one by its process ID. Leaving ends it unless it is detached."""
     body = exec_protocol.start_body(command, options, stdin=stdin, tty=tty, size=size)
     path = requests.process_path(name, "/exec")
     with node.opened(
         "POST", path, [body], length=len(body), silence_max_s=exec_protocol.SILENCE_MAX_S
     ) as response:
         yield SyncExec(node, name, response)
+
+
+def detach(
+    node: SyncNode,
+    name: str,
+    command: str | Sequence[str],
+    *,
+    stdin: bool = False,
+    tty: bool = False,
+    **options: Unpack[ExecOptions],
+) -> int:
+    """Starts a command that outlives the client, and returns its process ID."""
+    options["detach"] = True
+    with stream(node, name, command, stdin=stdin, tty=tty, **options) as running:
+        return running._wait_for_pid(command)  # pyright: ignore[reportPrivateUsage]
 
 
 def run(

@@ -34,9 +34,10 @@ _OVERHEAD_BYTES: Final = 8 * tarfile.BLOCKSIZE
 """A file's header, two extended headers with their content, padding and the end marker."""
 
 
-def archive_url(job: str, path: AnyPath, **flags: bool) -> str:
+def archive_url(job: str, path: AnyPath, user: str | None = None, **flags: bool) -> str:
     """Returns the URL path of a job's file or directory."""
     query = "".join(f"&{flag}=1" for flag, is_set in flags.items() if is_set)
+    query += f"&user={quote(os.fsencode(user))}" if user else ""
     return process_path(job, f"/archive?path={quote(os.fsencode(_text(path)))}{query}")
 
 
@@ -78,7 +79,9 @@ def write_file(job: str, path: AnyPath, data: bytes | str, *, mode: int | None =
     return Upload(archive_url(job, path, file=True), f"write {job}:{_text(path)}", blocks())
 
 
-def copy_in(job: str, source: AnyPath, path: AnyPath, *, follow_link: bool = False) -> Upload:
+def copy_in(
+    job: str, source: AnyPath, path: AnyPath, *, follow_link: bool = False, user: str | None = None
+) -> Upload:
     """Copies a local file or directory to a job, with the rules of `docker cp`."""
     source, skipped = _text(source), SkippedPaths()
 
@@ -93,7 +96,7 @@ def copy_in(job: str, source: AnyPath, path: AnyPath, *, follow_link: bool = Fal
         return found
 
     return Upload(
-        archive_url(job, path, rename=True),
+        archive_url(job, path, user, rename=True),
         f"copy to {job}:{_text(path)}",
         stream_path(
             os.path.realpath(source) if follow_link else source, top_name(source), skipped, is_state
@@ -103,13 +106,18 @@ def copy_in(job: str, source: AnyPath, path: AnyPath, *, follow_link: bool = Fal
 
 
 def copy_out(
-    job: str, path: AnyPath, destination: AnyPath, *, follow_link: bool = False
+    job: str,
+    path: AnyPath,
+    destination: AnyPath,
+    *,
+    follow_link: bool = False,
+    user: str | None = None,
 ) -> Download[None]:
     """Copies a job's file or directory to a local path, with the rules of `docker cp`."""
     what = f"copy {job}:{_text(path)}"
     with missing_files(), local_errors(what):
         target = Destination(_text(destination), top_name(_text(path)))
-    url = archive_url(job, path, follow=follow_link)
+    url = archive_url(job, path, user, follow=follow_link)
     return Download(url, what, target.extract, directory=target.directory)
 
 

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
     from typing import Self, Unpack
 
+    from maxwell.api.exec_models import ExecCommand
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.exec_sync import SyncExec
     from maxwell.client.retry import RetryTerms
@@ -478,6 +479,7 @@ class SyncProcess(Handle):
         input: bytes | str | None = None,  # noqa: A002
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
+        user: str | None = None,
         timeout: float | None = None,
         check: bool = False,
         bytes_max: int = 1 << 30,
@@ -489,6 +491,7 @@ class SyncProcess(Handle):
             input: the command's standard input.
             env: variables to add to the job's environment.
             cwd: the working directory, relative to the job's.
+            user: `NAME[:GROUP]`, or numbers, in a VM that runs as root.
             timeout: the seconds after which the command is ended, with exit code 124.
             check: whether a non-zero exit code raises `subprocess.CalledProcessError`.
             bytes_max: the most output to collect; more ends the command and raises `NodeError`.
@@ -505,6 +508,7 @@ class SyncProcess(Handle):
             input=input,
             env=env,
             cwd=cwd,
+            user=user,
             timeout=timeout,
             check=check,
             bytes_max=bytes_max,
@@ -519,6 +523,7 @@ class SyncProcess(Handle):
         size: tuple[int, int] | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
+        user: str | None = None,
         timeout: float | None = None,
     ) -> AbstractContextManager[SyncExec]:
         """Starts a command as `exec` does. Leaving the `with` block ends it.
@@ -538,8 +543,43 @@ class SyncProcess(Handle):
             size=size,
             env=env,
             cwd=cwd,
+            user=user,
             timeout=timeout,
         )
+
+    def exec_detached(
+        self,
+        command: str | Sequence[str],
+        *,
+        stdin: bool = False,
+        tty: bool = False,
+        env: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        user: str | None = None,
+        tag: str = "",
+    ) -> int:
+        """Starts a command that outlives this client, and returns its process ID in the job.
+
+        Raises `subprocess.CalledProcessError` if it cannot start.
+        """
+        from maxwell.client.exec_sync import detach
+
+        node, name = self._node, self.name
+        return detach(
+            node, name, command, stdin=stdin, tty=tty, env=env, cwd=cwd, user=user, tag=tag
+        )
+
+    def exec_attach(self, pid: int) -> AbstractContextManager[SyncExec]:
+        """Follows a detached command as `exec_stream` does, but leaves it running."""
+        from maxwell.client.exec_sync import stream
+
+        return stream(self._node, self.name, pid)
+
+    def exec_list(self) -> list[ExecCommand]:
+        """Returns the detached commands that are running."""
+        from maxwell.client.exec_protocol import list_request
+
+        return self._node.ask(list_request(self.name))
 
     def read_file(self, path: str | os.PathLike[str], *, bytes_max: int = 1 << 30) -> bytes:
         """Reads a file in a running VM or confined job; fails if it exceeds `bytes_max`."""
@@ -561,11 +601,12 @@ class SyncProcess(Handle):
         path: str | os.PathLike[str],
         *,
         follow_link: bool = False,
+        user: str | None = None,
     ) -> None:
         """Copies a local file or directory to `path` in a running job, as `maxwell cp` does."""
         from maxwell.client.job_files import copy_in
 
-        copy_in(self.name, source, path, follow_link=follow_link).run(self._node)
+        copy_in(self.name, source, path, follow_link=follow_link, user=user).run(self._node)
 
     def copy_out(
         self,
@@ -573,11 +614,12 @@ class SyncProcess(Handle):
         destination: str | os.PathLike[str],
         *,
         follow_link: bool = False,
+        user: str | None = None,
     ) -> None:
         """Copies the file or directory at `path` out of a running job, as `maxwell cp` does."""
         from maxwell.client.job_files import copy_out
 
-        copy_out(self.name, path, destination, follow_link=follow_link).run(self._node)
+        copy_out(self.name, path, destination, follow_link=follow_link, user=user).run(self._node)
 
     def ports(self) -> dict[int, int]:
         """Waits for the job to start, and maps each published port to its node's loopback port."""

@@ -19,8 +19,11 @@ if TYPE_CHECKING:
 
 PUBLISHED_MAX: Final = 256
 """Connections to all published ports. With half a window each, the agent buffers 32 MiB."""
-EXECS_MAX: Final = 64
-"""With the published and the guest's own connections, this fits in 1,024 descriptors."""
+EXECS_MAX: Final = 352
+"""More than the API's slots for one job.
+
+With the published and the guest's own connections, this fits in 1,024 descriptors.
+"""
 _RETRY_S: Final = 0.5
 _OLD_AGENT: Final = encode(
     Kind.DATA,

@@ -51,6 +51,7 @@ class Kind(IntEnum):
     SYNC = 23  # 1 to repeat earlier changes. Requests one change set on the FILES stream.
     QUIESCE = 24  # the last frame before a snapshot
     CONNECT = 25  # new stream; u16 loopback port, or 0 for an exec server
+    OPTIONS = 26  # none; JSON. Only for an exec server.
     USER = 31  # number of groups; u32 user, group and groups, then NUL-separated share paths
     # Guest to host.
     READY = 32  # protocol version. Answers WAKE.
@@ -61,6 +62,7 @@ class Kind(IntEnum):
     DATAGRAM = 37  # none; one result
     FILES_FAILED = 38  # none; message
     QUIESCED = 39  # the last frame before a snapshot. Answers QUIESCE.
+    REFUSED = 40  # reason. Only from an exec server.
 
 
 class SignalTarget(IntEnum):
@@ -94,6 +96,7 @@ _GUEST_PAYLOADS: Final[dict[int, int | None]] = {
     Kind.DATAGRAM: None,
     Kind.FILES_FAILED: None,
     Kind.QUIESCED: 0,
+    Kind.REFUSED: 0,
 }
 """The payload size of each kind that a guest may send; None allows any size."""
 

@@ -21,8 +21,6 @@ use super::{BUFFER_BYTES, at, if_exists, special_file, staged};
 
 /// Limit on the headers of one entry, which `tar` holds in memory. Go's `archive/tar` has the same.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// The kernel's limit on the symlinks in one path.
-const LINKS_MAX: usize = 40;
 
 /// The meaning of the requested path.
 #[derive(Clone, Copy, PartialEq)]
@@ -102,12 +100,7 @@ impl Tree {
             (Destination::NewName, Some(true)) => Destination::Directory,
             _ => destination,
         };
-        let mut root = path.to_owned();
-        // `canonicalize` would fail for a link whose target does not exist yet.
-        for _ in 0..LINKS_MAX {
-            let Ok(target) = root.read_link() else { break };
-            root = root.with_file_name(target);
-        }
+        let root = staged::follow_links(path);
         Ok(Self { root, destination, top: None, new_directories: Vec::new() })
     }
 

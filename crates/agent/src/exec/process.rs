@@ -4,22 +4,26 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 use std::{env, fs, thread};
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Pid, getpgid, getsid};
+use nix::unistd::{Pid, getegid, geteuid, getpgid, getsid};
+use serde_json::{Map, Value, json};
 
 use super::stdio::Stdio;
 use super::sys;
+use crate::accounts::{Account, Table};
+use crate::command::CGROUP;
 use crate::frame::{self, Frame};
 
 /// Linux's usual limit on the arguments and variables of a program.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
-/// The flag of a START frame.
-const HAS_TERMINAL: u32 = 1;
+/// `CAP_SETGID` and `CAP_SETUID`.
+const SWITCH_CAPABILITIES: u64 = 0b1100_0000;
 const CANNOT_EXECUTE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 // An abandoned command has two seconds to exit.
@@ -33,14 +37,35 @@ pub(super) struct Launch {
     variables: Vec<(OsString, OsString)>,
     total_bytes: usize,
     pub(super) size: (u16, u16),
+    user: String,
+    tag: String,
+    pub(super) is_detached: bool,
+    pub(super) timeout: Option<Duration>,
 }
 
-pub(super) struct Failure {
-    pub(super) status: i32,
-    pub(super) message: String,
+pub(super) enum Failure {
+    /// An exit status, and the text for standard error.
+    Status(i32, String),
+    UnknownUser,
+    NotRoot,
+}
+
+impl Failure {
+    pub(super) fn of(action: &str, error: &io::Error, has_terminal: bool) -> Self {
+        let reason = Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL)).desc();
+        let end = if has_terminal { "\r\n" } else { "\n" };
+        Self::Status(CANNOT_EXECUTE, format!("maxwell: cannot {action}: {reason}{end}"))
+    }
 }
 
 impl Launch {
+    pub(super) fn configure(&mut self, options: &Value) {
+        self.user = options["user"].as_str().unwrap_or_default().into();
+        self.tag = options["tag"].as_str().unwrap_or_default().into();
+        self.is_detached = options["detach"] == true;
+        self.timeout = options["timeout_ms"].as_u64().map(Duration::from_millis);
+    }
+
     /// Adds an argument or a variable.
     pub(super) fn add(&mut self, frame: &Frame) -> io::Result<()> {
         self.total_bytes += frame.payload.len() + size_of::<usize>();
@@ -57,38 +82,96 @@ impl Launch {
         Ok(())
     }
 
-    pub(super) fn start(&mut self, frame: &Frame) -> Result<Process, Failure> {
-        let has_terminal = frame.argument & HAS_TERMINAL != 0;
-        let failure = |status, action: &str, error: io::Error| {
-            let reason = Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL)).desc();
-            let end = if has_terminal { "\r\n" } else { "\n" };
-            Failure { status, message: format!("maxwell: cannot {action}: {reason}{end}") }
-        };
-        let mut arguments = self.arguments.drain(..);
-        let program = arguments.next().unwrap_or_default();
+    pub(super) fn start(&mut self, cwd: &[u8], has_terminal: bool) -> Result<Process, Failure> {
+        let failure = |action: &str, error| Failure::of(action, &error, has_terminal);
+        let (account, directory) = (self.account()?, OsStr::from_bytes(cwd));
+        let program = self.arguments.first().cloned().unwrap_or_default();
         let mut command = Command::new(&program);
-        let directory = OsStr::from_bytes(frame.payload);
-        if !directory.is_empty() {
-            let path = env::set_current_dir(directory).and_then(|()| env::current_dir());
-            let action = format!("change to the directory {directory:?}");
-            command.env("PWD", path.map_err(|error| failure(CANNOT_EXECUTE, &action, error))?);
+        if let Some(Account { name, home, .. }) = &account {
+            command.envs([("HOME", home), ("USER", name), ("LOGNAME", name)]);
         }
-        command.args(arguments).envs(self.variables.drain(..));
+        if !directory.is_empty() {
+            let path = expand_home(directory, account.as_ref());
+            let current = env::set_current_dir(&path).and_then(|()| env::current_dir());
+            let action = format!("change to the directory {path:?}");
+            command.env("PWD", current.map_err(|error| failure(&action, error))?);
+        }
+        if has_terminal {
+            command.env("TERM", "xterm");
+        }
+        command.args(self.arguments.iter().skip(1)).envs(self.variables.iter().cloned());
+        let user = account.map(|account| account.user).filter(|_| may_switch_user());
+        let owner = user.as_ref().map(|user| user.uid);
         let stdio = if has_terminal {
-            Stdio::terminal(&mut command).map_err(|e| failure(CANNOT_EXECUTE, "open a terminal", e))
+            Stdio::terminal(&mut command, owner).map_err(|e| failure("open a terminal", e))
         } else {
-            Stdio::pipes(&mut command).map_err(|e| failure(CANNOT_EXECUTE, "create a pipe", e))
+            Stdio::pipes(&mut command, owner).map_err(|e| failure("create a pipe", e))
         }?;
         stdio.resize(self.size);
-        sys::lead_session(&mut command, has_terminal);
+        sys::lead_session(&mut command, has_terminal, user);
+        let oom_kills = count_oom_kills();
         let child = command.spawn().map_err(|error| {
             let is_missing = error.kind() == ErrorKind::NotFound;
-            let status = if is_missing { NOT_FOUND } else { CANNOT_EXECUTE };
-            failure(status, &format!("run {program:?}"), error)
+            match failure(&format!("run {program:?}"), error) {
+                Failure::Status(_, message) if is_missing => Failure::Status(NOT_FOUND, message),
+                other => other,
+            }
         })?;
         let leader = Pid::from_raw(child.id().cast_signed());
-        Ok(Process { child, leader, stdio, status: None })
+        let description = self.describe(child.id(), directory, has_terminal);
+        Ok(Process { child, leader, stdio, status: None, description, oom_kills })
     }
+
+    fn account(&self) -> Result<Option<Account>, Failure> {
+        if self.user.is_empty() {
+            return Ok(None);
+        }
+        let account = Account::find(&self.user, &Table::users(), &Table::groups());
+        let account = account.ok_or(Failure::UnknownUser)?;
+        let is_same_group = account.user.gid == getegid().as_raw() || !self.user.contains(':');
+        let is_same = account.user.uid == geteuid().as_raw() && is_same_group;
+        if is_same || may_switch_user() { Ok(Some(account)) } else { Err(Failure::NotRoot) }
+    }
+
+    /// Returns an `ExecCommand` of `api/exec_models.py` as a line of JSON.
+    fn describe(&self, pid: u32, directory: &OsStr, has_terminal: bool) -> String {
+        let text = |word: &OsStr| word.to_string_lossy().into_owned();
+        let command: Vec<_> = self.arguments.iter().map(|word| text(word)).collect();
+        let env: Map<_, _> =
+            self.variables.iter().map(|x| (text(&x.0), text(&x.1).into())).collect();
+        let record = json!({
+            "pid": pid,
+            "command": command,
+            "env": env,
+            "cwd": text(directory),
+            "tag": self.tag,
+            "user": self.user,
+            "tty": has_terminal,
+        });
+        format!("{record}\n")
+    }
+}
+
+fn expand_home(directory: &OsStr, account: Option<&Account>) -> PathBuf {
+    let Ok(rest) = Path::new(directory).strip_prefix("~") else { return directory.into() };
+    let home = account.map(|account| account.home.clone().into()).or_else(|| env::var_os("HOME"));
+    let home = PathBuf::from(home.unwrap_or_else(|| "/".into()));
+    if rest.as_os_str().is_empty() && !home.is_dir() { "/".into() } else { home.join(rest) }
+}
+
+/// Root in a confined command has no capabilities.
+fn may_switch_user() -> bool {
+    let mask = kernel_field("/proc/self/status", "CapEff:", 16).unwrap_or(0);
+    mask & SWITCH_CAPABILITIES == SWITCH_CAPABILITIES
+}
+
+fn count_oom_kills() -> Option<u64> {
+    kernel_field(&format!("{CGROUP}/memory.events"), "oom_kill ", 10)
+}
+
+fn kernel_field(path: &str, name: &str, radix: u32) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }
 
 pub(super) struct Process {
@@ -97,9 +180,16 @@ pub(super) struct Process {
     pub(super) stdio: Stdio,
     /// The exit code or the negated signal number.
     pub(super) status: Option<i32>,
+    pub(super) description: String,
+    /// The job's count at the start. `None` if it is unknown, or the host has killed the command.
+    oom_kills: Option<u64>,
 }
 
 impl Process {
+    pub(super) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub(super) fn reap(&mut self) -> io::Result<()> {
         if let Some(status) = self.child.try_wait()? {
             self.status = status.code().or(status.signal().map(|number| -number));
@@ -108,9 +198,30 @@ impl Process {
         Ok(())
     }
 
-    /// Signals the command's group. Keyboard signals go to a terminal's foreground group instead.
-    pub(super) fn signal(&self, signal: Signal) {
+    /// Returns a line for the user if the OOM killer ended the command, or a shell's last child.
+    pub(super) fn out_of_memory_notice(&self) -> Option<String> {
+        let was_killed = [-libc::SIGKILL, 128 + libc::SIGKILL].contains(&self.status?);
+        if !was_killed || count_oom_kills()? <= self.oom_kills? {
+            return None;
+        }
+        let limit_mib = kernel_field(&format!("{CGROUP}/memory.max"), "", 10)? >> 20;
+        let end = if self.stdio.is_terminal() { "\r\n" } else { "\n" };
+        Some(format!("maxwell: killed at the job's memory limit of {limit_mib} MiB{end}"))
+    }
+
+    /// Kills the command's session, and returns whether the command was still running.
+    pub(super) fn kill(&mut self) -> bool {
         if self.status.is_none() {
+            self.signal(Signal::SIGKILL);
+            signal_groups(&mut groups_of_session(self.leader), Some(Signal::SIGKILL));
+        }
+        self.status.is_none()
+    }
+
+    /// Signals the command's group. Keyboard signals go to a terminal's foreground group instead.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        if self.status.is_none() {
+            self.oom_kills.take_if(|_| signal == Signal::SIGKILL);
             let is_key = matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTSTP);
             let foreground = self.stdio.foreground_group().filter(|_| is_key);
             let _ = killpg(foreground.unwrap_or(self.leader), signal);

@@ -2,19 +2,17 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::fchown;
 use std::process::Command;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::termios::{InputFlags, SetArg, tcgetattr, tcsetattr};
 use nix::unistd::{Pid, tcgetpgrp};
 
-use crate::frame::{self, Outbox};
-use crate::streams::{STDERR, STDIN, STDOUT};
+use crate::streams::{STDERR, STDOUT};
 use crate::sys::{self, PollSet};
 
-/// The input that the host may send without further credit.
-const WINDOW_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 64 << 10;
 /// More than the buffers of a pseudoterminal hold.
 const TERMINAL_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +21,7 @@ const CTRL_D: u8 = 4;
 #[derive(Default)]
 pub(super) struct Stdio {
     input: Option<File>,
+    /// The keys that end the input of a terminal.
     unwritten: Vec<u8>,
     has_input_ended: bool,
     is_inside_line: bool,
@@ -34,18 +33,22 @@ pub(super) struct Stdio {
 }
 
 impl Stdio {
-    pub(super) fn pipes(command: &mut Command) -> io::Result<Self> {
+    pub(super) fn pipes(command: &mut Command, owner: Option<u32>) -> io::Result<Self> {
         let (stdin, stdout, stderr) = (io::pipe()?, io::pipe()?, io::pipe()?);
+        for pipe in [stdin.0.as_fd(), stdout.0.as_fd(), stderr.0.as_fd()] {
+            owner.map_or(Ok(()), |_| fchown(pipe, owner, None))?; // For `/dev/stdout`.
+        }
         command.stdin(stdin.0).stdout(stdout.1).stderr(stderr.1);
         let outputs = vec![(STDOUT, nonblocking(stdout.0)?), (STDERR, nonblocking(stderr.0)?)];
         Ok(Self::new(nonblocking(stdin.1)?, outputs))
     }
 
-    pub(super) fn terminal(command: &mut Command) -> io::Result<Self> {
+    pub(super) fn terminal(command: &mut Command, owner: Option<u32>) -> io::Result<Self> {
         let nix::pty::OpenptyResult { master, slave } = nix::pty::openpty(None, None)?;
         for fd in [&master, &slave] {
             fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
         }
+        owner.map_or(Ok(()), |_| fchown(&slave, owner, None))?;
         let mut settings = tcgetattr(&slave)?;
         settings.input_flags |= InputFlags::IUTF8;
         tcsetattr(&slave, SetArg::TCSANOW, &settings)?;
@@ -74,13 +77,36 @@ impl Stdio {
         self.slave = None;
     }
 
-    pub(super) fn queue_input(&mut self, data: &[u8]) -> io::Result<()> {
-        if self.has_input_ended || self.unwritten.len() + data.len() > WINDOW_BYTES {
-            return Err(frame::malformed());
+    pub(super) fn is_terminal(&self) -> bool {
+        self.master.is_some()
+    }
+
+    pub(super) fn is_input_open(&self) -> bool {
+        self.input.is_some() && !self.has_input_ended
+    }
+
+    /// Writes without blocking, and returns the number of bytes that the command has accepted.
+    pub(super) fn write_input(&mut self, data: &[u8]) -> usize {
+        let count = if self.has_input_ended { 0 } else { self.write(data) };
+        if let Some(last) = data[..count].last() {
+            self.is_inside_line = !matches!(last, b'\n' | b'\r');
         }
-        self.unwritten.extend_from_slice(data);
-        self.is_inside_line = !matches!(data.last(), Some(b'\n' | b'\r'));
-        Ok(())
+        count
+    }
+
+    fn write(&mut self, data: &[u8]) -> usize {
+        let Some(mut input) = self.input.as_ref().filter(|_| !data.is_empty()) else { return 0 };
+        input.write(data).unwrap_or_else(|error| {
+            self.input.take_if(|_| error.kind() != ErrorKind::WouldBlock);
+            0
+        })
+    }
+
+    /// Closes an input that has ended, once a terminal has accepted the keys for that.
+    pub(super) fn finish_input(&mut self) {
+        let count = self.write(&self.unwritten.clone());
+        self.unwritten.drain(..count);
+        self.input.take_if(|_| self.has_input_ended && self.unwritten.is_empty());
     }
 
     pub(super) fn end_input(&mut self) {
@@ -94,56 +120,39 @@ impl Stdio {
         !self.outputs.is_empty()
     }
 
-    pub(super) fn register(&self, poll: &mut PollSet, outbox: &Outbox) {
-        if let Some(input) = self.input.as_ref().filter(|_| !self.unwritten.is_empty()) {
+    pub(super) fn register(&self, poll: &mut PollSet, has_input: bool, may_read: bool) {
+        if let Some(input) = self.input.as_ref().filter(|_| has_input || !self.unwritten.is_empty())
+        {
             poll.add(input, libc::POLLOUT);
         }
-        for (_, output) in self.outputs.iter().filter(|_| !outbox.is_full()) {
+        for (_, output) in self.outputs.iter().filter(|_| may_read) {
             poll.add(output, libc::POLLIN);
         }
     }
 
-    /// Moves data in both directions without blocking.
-    pub(super) fn transfer(&mut self, poll: &PollSet, outbox: &mut Outbox) {
-        if let Some(mut input) = self.input.as_ref().filter(|_| !self.unwritten.is_empty()) {
-            match input.write(&self.unwritten) {
-                Ok(count) => {
-                    self.unwritten.drain(..count);
-                    if count > 0 && !self.has_input_ended {
-                        outbox.push(frame::CREDIT, STDIN, &frame::length_field(count));
-                    }
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(_) => {
-                    self.input = None;
-                    outbox.push(frame::RESET, STDIN, &[]);
-                }
-            }
-        }
-        if self.has_input_ended && self.unwritten.is_empty() {
-            self.input = None;
-        }
+    /// Passes the available output to `emit`, with its stream.
+    pub(super) fn read_output(&mut self, poll: &PollSet, emit: &mut impl FnMut(u32, &[u8])) {
         self.outputs.retain(|(stream, output)| {
             if poll.is_ready(output) {
                 match read(output, &mut self.buffer) {
                     None => return false,
                     Some([]) => {}
-                    Some(data) => outbox.push(frame::DATA, *stream, data),
+                    Some(data) => emit(*stream, data),
                 }
             }
             true
         });
     }
 
-    /// Sends all that an exited command wrote, although a background process may keep writing.
-    pub(super) fn send_buffered_output(&mut self, outbox: &mut Outbox) {
+    /// Reads all that an exited command wrote, although a background process may keep writing.
+    pub(super) fn read_buffered_output(&mut self, emit: &mut impl FnMut(u32, &[u8])) {
         for (stream, output) in &self.outputs {
             let capacity = fcntl(output, FcntlArg::F_GETPIPE_SZ);
             let mut rest = capacity.map_or(TERMINAL_BYTES_MAX, |size| size.unsigned_abs() as usize);
             while rest > 0
                 && let Some(data @ [_, ..]) = read(output, &mut self.buffer)
             {
-                outbox.push(frame::DATA, *stream, data);
+                emit(*stream, data);
                 rest = rest.saturating_sub(data.len());
             }
         }
@@ -159,7 +168,7 @@ impl Stdio {
         self.release_terminal();
         while self.has_output() {
             let mut poll = PollSet::default();
-            self.register(&mut poll, &Outbox::default());
+            self.register(&mut poll, false, true);
             poll.wait(-1);
             self.discard_available_output();
         }

@@ -6,7 +6,14 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::errno::Errno;
+use nix::fcntl::{OFlag, open};
 use nix::sys::signal::SigSet;
+use nix::sys::stat::Mode;
+
+use crate::user::User;
+
+/// The OOM killer prefers the command to its server and to the job's own processes.
+const OOM_SCORE_ADJ: &[u8] = b"1000";
 
 /// Restores the signals that the parent ignored. `Command` restores SIGPIPE in a child.
 pub(super) fn reset_signals() {
@@ -16,8 +23,10 @@ pub(super) fn reset_signals() {
     }
 }
 
-/// Makes a child lead a session and unblock all signals. A terminal must be its standard input.
-pub(super) fn lead_session(command: &mut Command, has_terminal: bool) {
+/// Makes a child lead a session, become `user` and unblock all signals.
+///
+/// A terminal must be its standard input.
+pub(super) fn lead_session(command: &mut Command, has_terminal: bool, user: Option<User>) {
     // SAFETY: the closure makes only async-signal-safe system calls.
     unsafe {
         command.pre_exec(move || {
@@ -25,6 +34,9 @@ pub(super) fn lead_session(command: &mut Command, has_terminal: bool) {
             if has_terminal {
                 Errno::result(libc::ioctl(0, libc::TIOCSCTTY, 0))?;
             }
+            let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY, Mode::empty())
+                .and_then(|file| nix::unistd::write(file, OOM_SCORE_ADJ));
+            user.iter().try_for_each(crate::sys::become_user)?;
             Ok(SigSet::empty().thread_set_mask()?)
         });
     }

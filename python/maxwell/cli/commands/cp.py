@@ -29,9 +29,14 @@ _SIGNATURES: Final = {"gzip": rb"\x1f\x8b", "bz2": rb"BZh\d1AY", "lzma": rb"\xfd
 @click.argument("source", metavar="SRC", type=click.Path(readable=False))
 @click.argument("destination", metavar="DEST", type=click.Path(readable=False))
 @click.option("-L", "--follow-link", is_flag=True, help="Copy the target if SRC is a symlink.")
+@click.option(
+    "-u", "--user", metavar="USER[:GROUP]", help="Read or write as this user.  [default: the job's]"
+)
 @node_option
 @common_options
-def command(*, source: str, destination: str, follow_link: bool, node: str | None) -> int:
+def command(
+    *, source: str, destination: str, follow_link: bool, user: str | None, node: str | None
+) -> int:
     """Copy files to or from a running job.
 
     Either SRC or DEST is JOB:PATH, a path in a VM or confined command that starts at its working
@@ -50,9 +55,9 @@ def command(*, source: str, destination: str, follow_link: bool, node: str | Non
         client.on_warning = print_warning
         try:
             if source_job:
-                _copy_out(client, source_job, source, destination, follow_link=follow_link)
+                _copy_out(client, source_job, source, destination, user, follow_link=follow_link)
             else:
-                _copy_in(client, target_job, source, destination, follow_link=follow_link)
+                _copy_in(client, target_job, source, destination, user, follow_link=follow_link)
         except MaxwellError as error:
             if error.code != "MX1101":
                 raise
@@ -73,15 +78,18 @@ def split_job(argument: str) -> tuple[str, str]:
     return "", argument
 
 
-def _copy_in(client: SyncNode, job: str, source: str, path: str, *, follow_link: bool) -> None:
+def _copy_in(
+    client: SyncNode, job: str, source: str, path: str, user: str | None, *, follow_link: bool
+) -> None:
     from maxwell.client import file_transfer, job_files
 
     if source != "-":
-        job_files.copy_in(job, source, path, follow_link=follow_link).run(client)
+        job_files.copy_in(job, source, path, follow_link=follow_link, user=user).run(client)
         return
     _refuse_terminal(0, f"tar c FILE | maxwell cp - {job}:{path}")
     parts = _read_archive()
-    file_transfer.Upload(job_files.archive_url(job, path), "read the archive", parts).run(client)
+    url = job_files.archive_url(job, path, user)
+    file_transfer.Upload(url, "read the archive", parts).run(client)
 
 
 def _read_archive() -> Iterator[bytes]:
@@ -97,14 +105,16 @@ def _read_archive() -> Iterator[bytes]:
             raise OSError(str(error)) from error
 
 
-def _copy_out(client: SyncNode, job: str, path: str, target: str, *, follow_link: bool) -> None:
+def _copy_out(
+    client: SyncNode, job: str, path: str, target: str, user: str | None, *, follow_link: bool
+) -> None:
     from maxwell.client import file_transfer, job_files
 
     if target != "-":
-        job_files.copy_out(job, path, target, follow_link=follow_link).run(client)
+        job_files.copy_out(job, path, target, follow_link=follow_link, user=user).run(client)
         return
     _refuse_terminal(1, f"maxwell cp {job}:{path} - | tar t")
-    url = job_files.archive_url(job, path, follow=follow_link)
+    url = job_files.archive_url(job, path, user, follow=follow_link)
     with file_transfer.download_errors(f"copy {job}:{path}"):
         sys.stdout.buffer.writelines(client.chunks(url))
         sys.stdout.buffer.flush()

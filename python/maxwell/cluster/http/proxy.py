@@ -20,6 +20,7 @@ from urllib.parse import quote
 
 import msgspec
 from nats.errors import Error as NatsError
+from starlette.responses import Response
 from starlette.routing import Route, compile_path
 
 from maxwell.api.models import API
@@ -93,6 +94,8 @@ class _Envelope(msgspec.Struct, frozen=True, kw_only=True):
     """Digests of files to download before serving the request."""
     key_check: str = ""
     """Set if the body is encrypted; see `EnvEncryption.key_check`."""
+    confirms_end: bool = False
+    """Whether to ask if the body was whole. The relay ends an interrupted stream like any other."""
 
 
 class _BodyPipe:
@@ -101,11 +104,13 @@ class _BodyPipe:
     def __init__(self, *, is_encrypted: bool = False) -> None:
         self.is_encrypted: Final = is_encrypted
         self._chunks: asyncio.Queue[bytes] = asyncio.Queue(1)
+        self._has_end = False
         self.is_closed = False
         self.is_complete = False
 
     async def write(self, chunk: bytes) -> None:
         await self._chunks.put(chunk)
+        self._has_end = not chunk
 
     def close(self) -> None:
         self.is_closed = True
@@ -118,7 +123,7 @@ class _BodyPipe:
     async def stream(self) -> AsyncIterator[bytes]:
         while chunk := await self.read():
             yield chunk
-        self.is_complete = True
+        self.is_complete = self._has_end
 
     async def receive(self) -> Message:
         chunk = await self.read()
@@ -133,7 +138,10 @@ class ProxyClient:
     def __init__(self, member: Member) -> None:
         self._member = member
         self._bodies: dict[str, _BodyPipe] = {}
-        self.peer_routes: Final = [Route(f"{PROXY_PATH}/{{id}}", self._serve_body)]
+        self.peer_routes: Final = [
+            Route(f"{PROXY_PATH}/{{id}}", self._serve_body),
+            Route(f"{PROXY_PATH}/{{id}}/end", self._confirm_end),
+        ]
 
     def to(
         self,
@@ -171,6 +179,7 @@ class ProxyClient:
                 grant=grant,
                 files=files,
                 key_check=key_check,
+                confirms_end=scope["method"] == "PUT",
             )
             pipe = self._bodies[envelope.id] = _BodyPipe(is_encrypted=bool(key_check))
             upload = asyncio.create_task(_copy_request(receive, pipe, body))
@@ -241,6 +250,12 @@ class ProxyClient:
         if pipe.is_encrypted:
             chunks = self._member.env.encrypt_stream(chunks)
         return ClosingStreamingResponse(chunks, "application/octet-stream", pipe.close)
+
+    async def _confirm_end(self, request: Request) -> ASGIApp:
+        pipe = self._bodies.get(request.path_params["id"])
+        if pipe is None or not pipe.is_complete:
+            raise NodeError("the client has disconnected")
+        return Response()
 
 
 def _is_known(envelope: _Envelope) -> bool:
@@ -341,6 +356,8 @@ class ProxyServer:
                 async with aclosing(chunks):
                     async for chunk in decrypt(chunks) if envelope.key_check else chunks:
                         await body.write(chunk)
+                if envelope.confirms_end:
+                    await self._member.relay.request(envelope.source, "GET", f"{path}/end")
             await body.write(b"")
         except (MaxwellError, NatsError):
             body.close()

@@ -1,4 +1,4 @@
-"""Routes the operator's `exec`, `cp`, `pause` and `resume` to the node that runs the job.
+"""Routes the operator's requests that enter, pause or resume a job to the node that runs it.
 
 A request is proxied once and has no time limit. A grant's requests need no routing here, because
 its jobs run on its home node.

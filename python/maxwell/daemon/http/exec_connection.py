@@ -1,9 +1,14 @@
 """The host's end of a connection to `maxwell-vm-agent exec`, which runs one command in a sandbox.
 
 The frames are those of `maxwell.vm.protocol`. The host sends ARGUMENT, VARIABLE and RESIZE frames,
-then START (1 for a terminal; the directory), then DATA and EOF for standard input, RESIZE and
-SIGNAL. The agent sends DATA for the output, CREDIT and RESET for the input, and finally EXITED
-(1 if the job is ending). Closing the connection before that ends the command.
+then START (flags; the directory), then DATA and EOF for standard input, RESIZE and
+SIGNAL. The agent sends STARTED (the process ID, with the top bit set for a terminal), DATA for the
+output, CREDIT and RESET for the input, and finally EXITED (1 if the job is ending, 2 after a
+timeout) or REFUSED. Closing the connection before that ends the command, unless it is detached.
+
+OPTIONS comes first if the command needs any. With a `pid`, it selects a detached command instead
+of starting one, either to follow it or for one delivery. A delivery ends with SYNC, and is answered
+by EXITED with the status 0 if the input is still open.
 
 Input needs credit, so that a signal never waits behind it. The socket slows the output. The job
 can control the agent, so nothing that arrives is trusted.
@@ -14,7 +19,9 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
+
+import msgspec
 
 from maxwell.errors import ConfigError, MaxwellError, NodeError, VmError
 from maxwell.vm.protocol import (
@@ -47,6 +54,13 @@ _MERGED_BYTES_MAX: Final = 64 << 10
 _SIZE: Final = struct.Struct("<HH")
 _STATUSES: Final = range(-64, 256)
 """Negated signal numbers and exit codes."""
+_WANTS_PID: Final = 4
+_IS_TERMINAL: Final = 1 << 31
+_TIMED_OUT: Final = 2
+_USER_LENGTH_MAX: Final = 256
+_PROBE: Final = encode(Kind.START, 2)
+"""The agent ignores this. One from before OPTIONS fails with `_PROBE_FAILURE`, and runs nothing."""
+_PROBE_FAILURE: Final = b'maxwell: cannot run "": '
 
 
 class ExecConnection:
@@ -57,6 +71,9 @@ class ExecConnection:
     Attributes:
         exit_code: the status as a shell reports it, or None if none has arrived.
         is_stdin_open: whether the command accepts more input.
+        pid: the process ID in the sandbox, once it has arrived.
+        is_terminal: whether the output is that of a terminal.
+        has_timed_out: whether the agent ended a detached command at its timeout.
     """
 
     def __init__(
@@ -68,6 +85,10 @@ class ExecConnection:
     ) -> None:
         self.exit_code: int | None = None
         self.is_stdin_open = True
+        self.pid: int | None = None
+        self.is_terminal = False
+        self.has_timed_out = False
+        self._is_probing = command.startswith(_PROBE)
         self._writer = writer
         self._job = job
         self._output: deque[tuple[int, bytearray]] = deque()
@@ -81,6 +102,12 @@ class ExecConnection:
         self._drained = asyncio.Event()
         self._receiving = asyncio.create_task(self._receive(reader))
         self._send(command)
+
+    async def wait_for_start(self) -> None:
+        """Waits until `pid` has arrived, or cannot arrive any more."""
+        while self.pid is None and not self._output and not self._is_closed:
+            self._readable.clear()
+            await self._readable.wait()
 
     async def read(self) -> tuple[int, bytes] | None:
         """Returns `STDOUT` or `STDERR` and its next bytes, or None once the command has exited.
@@ -129,8 +156,11 @@ class ExecConnection:
     def signal(self, number: int) -> None:
         self._send(encode(Kind.SIGNAL, number))
 
+    def end_delivery(self) -> None:
+        self._send(encode(Kind.SYNC))
+
     def close(self) -> None:
-        """Disconnects, which ends a running command. Output that has arrived can still be read."""
+        """Disconnects, which ends an attached command. Output that has arrived can be read."""
         self._is_closed = True
         self._receiving.cancel()
         if not self._writer.is_closing():
@@ -154,7 +184,7 @@ class ExecConnection:
                     await asyncio.sleep(0)  # `read` does not yield while it has buffered data.
         except VmError:
             self._fail("sent a malformed frame")
-        except MaxwellError as error:  # The job or the client's grant has ended.
+        except MaxwellError as error:  # The agent refused, or the job or the grant has ended.
             self._error = error
         except OSError:
             pass  # `read` reports the missing exit status.
@@ -166,7 +196,19 @@ class ExecConnection:
         kind, stream, payload = frame
         if self.exit_code is not None:
             return False
-        if kind == Kind.DATA and stream in {STDOUT, STDERR} and payload:
+        is_probing, self._is_probing = self._is_probing, False
+        if is_probing and payload.startswith(_PROBE_FAILURE):
+            raise ConfigError(
+                f"{self._job!r} was started by an earlier release, which lacks this feature",
+                code="MX1009",
+                hint="submit the job again",
+            )
+        if kind == Kind.STARTED and self.pid is None and stream & ~_IS_TERMINAL:
+            self.pid, self.is_terminal = stream & ~_IS_TERMINAL, stream >= _IS_TERMINAL
+            self._readable.set()
+        elif kind == Kind.REFUSED and stream < len(refusals := _refusals(self._job)):
+            raise refusals[stream]
+        elif kind == Kind.DATA and stream in {STDOUT, STDERR} and payload:
             self._queue_output(stream, payload)
         elif kind == Kind.CREDIT and stream == STDIN and any(payload):
             self._credit_bytes += int.from_bytes(payload, "little")
@@ -175,13 +217,14 @@ class ExecConnection:
         elif kind == Kind.RESET and stream == STDIN and not self._was_reset:
             self._was_reset = True
             self._end_input()
-        elif kind == Kind.EXITED and frame.argument:
+        elif kind == Kind.EXITED and frame.argument not in {0, _TIMED_OUT}:
             raise NodeError(
                 "the command was interrupted because its job is ending",
                 hint=f"run `maxwell why {self._job}` for the reason",
             )
         elif kind == Kind.EXITED and (status := EXITED.unpack(payload)[0]) in _STATUSES:
             self.exit_code = status if status >= 0 else 128 - status
+            self.has_timed_out = frame.argument == _TIMED_OUT
         else:
             return False
         return True
@@ -216,7 +259,42 @@ class ExecConnection:
         self.close()
 
 
-def encode_command(request: ExecRequest) -> bytes:
+def _refusals(job: str) -> list[MaxwellError]:
+    """Returns the error for each reason in a REFUSED frame."""
+    return [
+        ConfigError(
+            f"unknown user or group in {job!r}",
+            code="MX1001",
+            hint="use a number, or a name from the job's /etc/passwd and /etc/group",
+        ),
+        ConfigError(
+            f"another user is not supported for {job!r}, which is not a VM that runs as root",
+            code="MX1009",
+            hint="submit it with --vm --user root",
+        ),
+        NodeError(
+            f"no detached command with that process ID is running in {job!r}",
+            code="MX2002",
+            hint=f"list them with `maxwell exec --list {job}`",
+        ),
+        NodeError(
+            "the command's standard input is closed",
+            code="MX2005",
+            hint="start the command with `stdin` to keep it open",
+        ),
+    ]
+
+
+def encode_selection(pid: int, role: Literal["follow", "send"]) -> bytes:
+    """Returns the frames that connect to a detached command."""
+    return _options({"pid": pid, "role": role})
+
+
+def _options(options: dict[str, object]) -> bytes:
+    return _PROBE + encode(Kind.OPTIONS, 0, msgspec.json.encode(options))
+
+
+def encode_command(request: ExecRequest, *, needs_new_agent: bool = False) -> bytes:
     """Returns the frames that start a command.
 
     Raises:
@@ -229,16 +307,23 @@ def encode_command(request: ExecRequest) -> bytes:
     for name in request.env:
         if not name or "=" in name:
             raise _invalid(f"env: invalid variable name {name[:80]!r}", "use a name without `=`")
-    env = {"TERM": "xterm"} | request.env if request.tty else request.env
+    if len(request.user) > _USER_LENGTH_MAX:
+        raise _invalid(f"user: more than {_USER_LENGTH_MAX} characters", "use NAME[:GROUP]")
+    options: dict[str, object] = {"user": request.user} if request.user else {}
+    if request.detach:
+        options |= {"detach": True, "tag": request.tag, "timeout_ms": request.timeout_ms}
+    # An earlier release's agent has no default for TERM.
+    env = {"TERM": "xterm"} | request.env if request.tty and not options else request.env
     arguments = _words("command", request.command)
     variables = _words("env", [f"{name}={value}" for name, value in env.items()])
     (directory,) = _words("cwd", [request.cwd])
     if sum(map(len, arguments + variables)) > COMMAND_BYTES_MAX:
         raise _too_large(f"command: arguments and variables exceed {COMMAND_BYTES_MAX >> 20} MiB")
-    frames = [encode(Kind.ARGUMENT, 0, argument) for argument in arguments]
+    frames = [_options(options)] if options or needs_new_agent else []
+    frames += [encode(Kind.ARGUMENT, 0, argument) for argument in arguments]
     frames += [encode(Kind.VARIABLE, 0, variable) for variable in variables]
     frames.append(encode(Kind.RESIZE, 0, _SIZE.pack(*request.size)))
-    return b"".join(frames) + encode(Kind.START, request.tty, directory)
+    return b"".join(frames) + encode(Kind.START, request.tty | _WANTS_PID, directory)
 
 
 def _words(field: str, texts: Sequence[str]) -> list[bytes]:

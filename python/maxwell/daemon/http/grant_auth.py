@@ -52,7 +52,14 @@ _GRANTABLE_KEYS: Final = frozenset(option.key for option in JOB_OPTIONS if optio
 """`maxwell.daemon.services.tenants` applies the operator's limits to their values."""
 _TENANT_UMASK: Final = 0o022
 """Replaces the client's umask, which would also apply to host processes."""
-_UNMODIFIED_RESPONSES: Final = (["logs"], ["directory"], ["exec"], ["archive"])
+_UNMODIFIED_RESPONSES: Final = (
+    ["logs"],
+    ["directory"],
+    ["exec"],
+    ["archive"],
+    ["files"],
+    ["ports"],
+)
 
 
 def grant_of(headers: Headers) -> str:
@@ -115,7 +122,7 @@ class GrantAuthMiddleware:
         async def rewrite(message: Message) -> None:
             nonlocal is_job_output
             if message["type"] == "http.response.start":
-                is_output = scope["path"].split("/")[4:] in _UNMODIFIED_RESPONSES
+                is_output = scope["path"].split("/")[4:5] in _UNMODIFIED_RESPONSES
                 is_job_output = is_output and message["status"] == HTTPStatus.OK
                 del MutableHeaders(scope=message)["content-length"]
             elif not is_job_output:

@@ -33,7 +33,9 @@ from maxwell.daemon.http.job_access import JobAccess
 from maxwell.daemon.http.job_archive import ArchiveService
 from maxwell.daemon.http.job_calls import calls_response
 from maxwell.daemon.http.job_exec import ExecService
+from maxwell.daemon.http.job_files import FileService
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
+from maxwell.daemon.http.job_ports import connect_port
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
@@ -87,6 +89,7 @@ class Handlers:
         self._directories = WorkDirectoryService(engine, uploads)
         access = JobAccess(engine)
         self._commands, self._archives = ExecService(access), ArchiveService(access)
+        self._access, self._files = access, FileService(access)
         self._probing = asyncio.Lock()
 
     async def submit(self, request: Request) -> Response:
@@ -300,6 +303,27 @@ class Handlers:
 
     async def exec_input(self, request: Request) -> Response:
         return await self._commands.input(request)
+
+    async def exec_commands(self, request: Request) -> Response:
+        return await self._commands.commands(request)
+
+    async def files(self, request: Request) -> Response:
+        return await self._files.entries(request)
+
+    async def file_action(self, request: Request) -> Response:
+        return await self._files.act(request)
+
+    async def file_data(self, request: Request) -> Response:
+        return await self._files.read(request)
+
+    async def put_file_data(self, request: Request) -> Response:
+        return await self._files.write(request)
+
+    async def file_events(self, request: Request) -> Response:
+        return await self._files.watch(request)
+
+    async def port(self, request: Request) -> Response:
+        return await connect_port(self._access, request)
 
     async def archive(self, request: Request) -> Response:
         return await self._archives.download(request)

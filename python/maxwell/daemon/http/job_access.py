@@ -1,4 +1,4 @@
-"""Authorizes and opens the connections through which `exec` and `cp` enter a job's sandbox."""
+"""Authorizes and opens the connections through which requests enter a job's sandbox."""
 
 from __future__ import annotations
 
@@ -8,16 +8,22 @@ import socket
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
+from maxwell.daemon.http.exec_connection import ExecConnection
+from maxwell.daemon.http.exec_slots import ExecSlots, Occupant
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT, is_tenant
 from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
 from maxwell.executor.guest_environment import AGENT_PROGRAM
+from maxwell.grants.job_names import SEPARATOR
 
 if TYPE_CHECKING:
+    from starlette.requests import Request
+
     from maxwell.api import models as api
     from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.http.exec_slots import Pool
 
-Feature: TypeAlias = Literal["exec", "cp"]
+Feature: TypeAlias = Literal["exec", "cp", "file access", "port access"]
 
 START_TIMEOUT_S: Final = 120
 """Maximum wait for a job to be admitted. The boot of a VM does not count."""
@@ -41,6 +47,7 @@ class JobAccess:
 
     def __init__(self, engine: EngineClient) -> None:
         self._engine = engine
+        self._slots = ExecSlots()
         self._grant_checks: set[asyncio.Task[None]] = set()
 
     async def authorize(self, name: str, feature: Feature) -> api.Process:
@@ -51,6 +58,25 @@ class JobAccess:
                 MX1009 if it has no sandbox, and MX1620 if the client's grant does not suffice.
         """
         return (await self._find(name, feature)).process
+
+    async def reserve(self, name: str, feature: Feature, pool: Pool, stack: ExitStack) -> None:
+        """Authorizes the client, and holds one of the job's slots until `stack` is closed."""
+        found = await self._find(name, feature)
+        process = found.process
+        grant_id = (process.qualified_name or process.name).partition(SEPARATOR)[2]
+        job = Occupant(name, process.pid, grant_id, found.is_tenant)
+        stack.callback(await self._slots.acquire(pool, job))
+
+    async def enter(
+        self, request: Request, feature: Feature, pool: Pool, frames: bytes, stack: ExitStack
+    ) -> ExecConnection:
+        """Sends `frames` to a new exec server in the request's job, until `stack` is closed."""
+        name: str = request.path_params["name"]
+        await self.reserve(name, feature, pool, stack)
+        job = await self.connect(name, feature)
+        connection = ExecConnection(job.reader, job.writer, frames, name)
+        stack.callback(connection.close)
+        return connection
 
     async def connect(self, name: str, feature: Feature) -> JobConnection:
         """Connects to a job once it has started. The reader fails if the client's grant ends.

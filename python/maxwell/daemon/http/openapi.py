@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api import daily_usage, exec_models
+from maxwell.api import daily_usage, exec_models, file_models
 from maxwell.api import models as api
 from maxwell.daemon.http.responses import JSON_TYPE
-from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
+from maxwell.daemon.http.routes import BYTES_TYPE, LINES_TYPE, ROUTES, ContentTypes, JsonLines
 from maxwell.records import call_list, rate_limits, task_results
 from maxwell.version import __version__
 
@@ -24,14 +24,15 @@ _REFERENCE: Final = "#/components/schemas/{name}"
 _ERROR_DESCRIPTIONS: Final = {
     400: "Invalid request",
     402: "Insufficient energy",
-    404: "Process, account or grant not found",
+    403: "The user in the sandbox lacks the permission",
+    404: "Process, path, account or grant not found",
     409: "The name, account or submission ID is in use, or the job is paused or not ready",
     411: "Missing Content-Length header",
     413: "Request or file too large",
+    502: "Nothing listens on the port",
     507: "The disk is full or the upload quota is exhausted",
 }
 _COMMON_ERRORS: Final = {401: "Missing or invalid token", 500: "Internal server error"}
-_BINARY: Final = "application/octet-stream"
 
 
 def openapi_document() -> dict[str, object]:
@@ -42,7 +43,7 @@ def openapi_document() -> dict[str, object]:
     schemas, components = msgspec.json.schema_components(
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
-    modules = (daily_usage, call_list, rate_limits, task_results, api, exec_models)
+    modules = (daily_usage, call_list, rate_limits, task_results, api, exec_models, file_models)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
         for record in getattr(module, name).__mro__:
@@ -123,7 +124,7 @@ def _operation(route: Route, schemas: dict[str, dict[str, object]]) -> dict[str,
     if parameters:
         operation["parameters"] = parameters
     if route.body is bytes:
-        operation["requestBody"] = {"content": {_BINARY: {}}}
+        operation["requestBody"] = {"content": {BYTES_TYPE: {}}}
     elif route.body is not None:
         content = {JSON_TYPE: {"schema": schemas[repr(route.body)]}}
         operation["requestBody"] = {"required": True, "content": content}

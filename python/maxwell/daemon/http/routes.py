@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import AccountDay
-from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest, ExecStatus
+from maxwell.api.exec_models import ExecCommand, ExecEvent, ExecInput, ExecRequest, ExecStatus
+from maxwell.api.file_models import FileAction, FileEntry, FileEvent
 from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.task_results import Task
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
+BYTES_TYPE: Final = "application/octet-stream"
 CSV_TYPE: Final = "text/csv"
 LINES_TYPE: Final = "application/x-ndjson"
 HTML_TYPE: Final = "text/html; charset=utf-8"
@@ -63,22 +65,36 @@ _PROCESS_PATH: Final = f"{api.API}/processes/{{name}}"
 _ACCOUNT_PATH: Final = f"{api.API}/accounts/{{name}}"
 _GRANTS: Final = f"{api.API}/grants"
 _UPLOAD_PATH: Final = f"{api.API}/uploads/{{digest}}"
+_USER: Final = Parameter("user", "Act as this user of the sandbox, as in `ExecRequest`", "string")
+_FILE: Final = (
+    Parameter("path", "Relative to the job's directory; with `user`, `~` is its home", "string"),
+    _USER,
+)
 
 RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
     Route(
         "exec",
         "POST",
         f"{_PROCESS_PATH}/exec",
-        "Run a command in a VM or confined job and stream its events; disconnecting ends it",
+        "Run a command in a VM or confined job and stream its events; disconnecting ends it "
+        "unless it is detached",
         JsonLines((ExecEvent,)),
         body=ExecRequest,
         error_statuses=(400, 404, 409, 413),
     ),
     Route(
+        "exec_commands",
+        "GET",
+        f"{_PROCESS_PATH}/exec",
+        "List a job's detached commands that are running",
+        list[ExecCommand],
+        error_statuses=(400, 404, 409),
+    ),
+    Route(
         "exec_input",
         "POST",
         f"{_PROCESS_PATH}/exec/{{id}}",
-        "Send input, a terminal size or a signal to a command",
+        "Send input, a terminal size or a signal to a command, by `id` or, if detached, by `pid`",
         ExecStatus,
         body=ExecInput,
         error_statuses=(400, 404, 409, 413),
@@ -93,6 +109,7 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
             Parameter("path", "The source, relative to the job's directory", "string"),
             Parameter("follow", "Follow `path` if it is a symlink"),
             Parameter("file", "Require `path` to lead to a regular file"),
+            _USER,
         ),
         error_statuses=(400, 404, 409),
     ),
@@ -108,8 +125,75 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
             Parameter("path", "The destination, relative to the job's directory", "string"),
             Parameter("rename", "Unless `path` is a directory, store the only top entry as `path`"),
             Parameter("file", "Store the archive's only file as `path`, creating its parents"),
+            _USER,
         ),
         error_statuses=(400, 404, 409, 507),
+    ),
+    Route(
+        "files",
+        "GET",
+        f"{_PROCESS_PATH}/files",
+        "Describe a path in a VM or confined job, or list at most 100,000 entries below it",
+        list[FileEntry],
+        parameters=(
+            *_FILE,
+            Parameter("depth", "List this many levels, depth first and by name", "integer"),
+        ),
+        error_statuses=(400, 403, 404, 409),
+    ),
+    Route(
+        "file_action",
+        "POST",
+        f"{_PROCESS_PATH}/files",
+        "Create a directory, or move or remove a path; returns the resulting entry, if any",
+        list[FileEntry],
+        body=FileAction,
+        error_statuses=(400, 403, 404, 409, 413, 507),
+    ),
+    Route(
+        "file_data",
+        "GET",
+        f"{_PROCESS_PATH}/files/data",
+        "Download the content of a regular file",
+        ContentTypes((BYTES_TYPE,)),
+        parameters=_FILE,
+        error_statuses=(400, 403, 404, 409),
+    ),
+    Route(
+        "put_file_data",
+        "PUT",
+        f"{_PROCESS_PATH}/files/data",
+        "Store the request body as a file, creating its parents",
+        FileEntry,
+        body=bytes,
+        parameters=(
+            *_FILE,
+            Parameter("attributes", "A JSON object of `user.` attributes to set", "string"),
+            Parameter("attribute_prefix", "Remove old attributes with this prefix", "string"),
+        ),
+        error_statuses=(400, 403, 404, 409, 507),
+    ),
+    Route(
+        "file_events",
+        "GET",
+        f"{_PROCESS_PATH}/files/events",
+        "Stream the changes in a directory",
+        JsonLines((FileEvent,)),
+        parameters=(
+            *_FILE,
+            Parameter("recursive", "Include subdirectories"),
+            Parameter("entries", "Describe each changed entry"),
+        ),
+        error_statuses=(400, 403, 404, 409),
+    ),
+    Route(
+        "port",
+        "POST",
+        f"{_PROCESS_PATH}/ports/{{port}}",
+        "Connect to a TCP port on a job's loopback; the two bodies carry the data both ways",
+        ContentTypes((BYTES_TYPE,)),
+        body=bytes,
+        error_statuses=(400, 404, 409, 502),
     ),
     Route(
         "pause",

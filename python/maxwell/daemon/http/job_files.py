@@ -1,0 +1,156 @@
+"""Serves operations on single paths in a job's sandbox, through the agent's `file` role."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.exec_models import HEARTBEAT_S
+from maxwell.api.file_models import FileAction, FileEntry, FileEvent
+from maxwell.api.models import Error
+from maxwell.daemon.http.agent_tool import (
+    AgentTool,
+    checked_path,
+    decode_records,
+    path_parameter,
+    tool_command,
+)
+from maxwell.daemon.http.exec_slots import CONTROLS, STREAMS, TRANSFERS
+from maxwell.daemon.http.query import Query
+from maxwell.daemon.http.responses import encode, json_response
+from maxwell.daemon.http.routes import BYTES_TYPE, LINES_TYPE, ROUTES
+from maxwell.daemon.http.validation import read_json_body
+from maxwell.errors import ConfigError, MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    from maxwell.daemon.http.exec_slots import Pool
+    from maxwell.daemon.http.job_access import JobAccess
+
+_ROUTES: Final = {route.name: route for route in ROUTES}
+_EVENT_BYTES_MAX: Final = 1 << 20
+_NAMESPACE: Final = "user."
+
+
+class FileService:
+    """The handlers of the routes below a job's `/files`."""
+
+    def __init__(self, access: JobAccess) -> None:
+        self._access = access
+
+    async def entries(self, request: Request) -> Response:
+        """Describes a path, or lists the entries below it."""
+        query, path, user = _target(request, "files")
+        depth = query.number("depth")
+        words = ["list", path, str(depth)] if depth else ["stat", path]
+        with ExitStack() as stack:
+            tool = await self._start(request, CONTROLS, words, user, stack)
+            found = await tool.read_records(FileEntry)
+        return tool.failure("look up a path in") if found is None else json_response(found)
+
+    async def act(self, request: Request) -> Response:
+        """Creates a directory, or moves or removes an entry."""
+        body = await read_json_body(request, FileAction)
+        words = [body.action, _anchored(checked_path(body.path), body.user)]
+        if body.action == "move":
+            words.append(_anchored(checked_path(body.destination, "destination"), body.user))
+        elif body.destination:
+            raise ConfigError("destination: only `move` takes one", code="MX1006", hint="omit it")
+        with ExitStack() as stack:
+            tool = await self._start(request, CONTROLS, words, body.user, stack)
+            found = await tool.read_records(FileEntry)
+        return tool.failure(f"{body.action} in") if found is None else json_response(found)
+
+    async def read(self, request: Request) -> Response:
+        """Streams a file. A failure after its first byte aborts the response."""
+        _, path, user = _target(request, "file_data")
+        with ExitStack() as stack:
+            tool = await self._start(request, TRANSFERS, ["read", path], user, stack)
+            if (first := await tool.read()) or tool.has_succeeded:
+                return tool.respond(tool.stream(first), BYTES_TYPE)
+            return tool.failure("read a file in")
+
+    async def write(self, request: Request) -> Response:
+        """Stores the request body as a file."""
+        query, path, user = _target(request, "put_file_data")
+        words = ["write", path, _attributes(query), query.string("attribute_prefix") or ""]
+        with ExitStack() as stack:
+            tool = await self._start(request, TRANSFERS, words, user, stack)
+            found = await tool.read_records(FileEntry)
+        return json_response(found[0]) if found else tool.failure("write a file in")
+
+    async def watch(self, request: Request) -> Response:
+        """Streams the changes in a directory, once it is being watched."""
+        query, path, user = _target(request, "file_events")
+        words = ["watch", path, *filter(query.flag, ("recursive", "entries"))]
+        with ExitStack() as stack:
+            tool = await self._start(request, STREAMS, words, user, stack)
+            if first := await tool.read():
+                return tool.respond(_event_lines(tool, first), LINES_TYPE)
+            return tool.failure("watch a directory in")
+
+    async def _start(
+        self, request: Request, pool: Pool, words: list[str], user: str, stack: ExitStack
+    ) -> AgentTool:
+        command = tool_command("file", *words, user=user)
+        connection = await self._access.enter(request, "file access", pool, command, stack)
+        return AgentTool(request, connection, stack)
+
+
+def _target(request: Request, route: str) -> tuple[Query, str, str]:
+    """Returns a request's parameters, its path and its user."""
+    query = Query(_ROUTES[route], request.query_params)
+    user = query.string("user") or ""
+    return query, _anchored(path_parameter(request), user), user
+
+
+def _anchored(path: str, user: str) -> str:
+    """Keeps the agent from expanding `~` unless the request names a user."""
+    return f"./{path}" if path.startswith("~") and not user else path
+
+
+def _attributes(query: Query) -> str:
+    try:
+        attributes = msgspec.json.decode(query.string("attributes") or "{}", type=dict[str, str])
+    except msgspec.DecodeError as error:
+        reason = str(error)
+    else:
+        names = (name for name in attributes if not name.startswith(_NAMESPACE) or "\0" in name)
+        if (name := next(names, None)) is None:
+            return encode(attributes).decode()
+        reason = f"invalid name {name[:64]!r}"
+    hint = f'pass a JSON object such as {{"{_NAMESPACE}origin": "upload"}}'
+    raise ConfigError(f"attributes: {reason}", code="MX1006", hint=hint)
+
+
+async def _event_lines(tool: AgentTool, data: bytes) -> AsyncIterator[bytes]:
+    rest = b""
+    try:
+        while data and len(rest) <= _EVENT_BYTES_MAX:
+            lines, _, rest = (rest + data).rpartition(b"\n")
+            if events := decode_records(lines, FileEvent):
+                yield b"".join(encode(event) + b"\n" for event in events)
+            await asyncio.sleep(0)  # A busy directory must not starve other requests.
+            while (part := await _read_until_heartbeat(tool)) is None:
+                yield b"{}\n"
+            data = part
+        failure = NodeError(f"the watch has ended: {tool.reason()}", code="MX2022")
+    except MaxwellError as error:
+        failure = error
+    record = Error(code=failure.code, message=failure.message, hint=failure.hint)
+    yield encode(FileEvent(error=record)) + b"\n"
+
+
+async def _read_until_heartbeat(tool: AgentTool) -> bytes | None:
+    try:
+        async with asyncio.timeout(HEARTBEAT_S):
+            return await tool.read()
+    except TimeoutError:
+        return None
