@@ -289,3 +289,19 @@ async def test_pending_attempt_runs_once_after_a_power_cut(world, keeps_journal,
     for node in (a, b):
         assert not await node.client.ask(requests.processes())
     assert len(job.attempts) == 1
+
+
+@pytest.mark.parametrize("terms", [{}, {"count": 2, "parallel": 1}])
+@simulated
+async def test_job_that_is_killed_while_it_compiles_does_not_start(world, terms):
+    a, b = await world.cluster("a", "b")
+    await drain(a)
+    b.compile_s = 5
+    job = world.define(a, "job", SPIN, **terms)
+    submission = asyncio.create_task(world.send(job))
+    await asyncio.sleep(1)
+    await world.kill(job)
+    await submission
+    await asyncio.sleep(10)
+    assert (await world.wait(job)).outcome == "killed"
+    assert not any(one.attempts for one in world.all_jobs())

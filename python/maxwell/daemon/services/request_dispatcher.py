@@ -483,6 +483,8 @@ class RequestDispatcher:
             case messages.GetProcess(name, awaits_admission=True) | messages.Kill(
                 name, is_binding=True
             ) if self._submissions.is_compiling(name):
+                if isinstance(operation, messages.Kill):
+                    self._submissions.withhold(name)
                 self._awaiting_admission.append(messages.RpcRequest(number, operation))
                 return None
             case messages.ListAttempts() if self._submissions.is_resuming_attempts:

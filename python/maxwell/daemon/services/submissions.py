@@ -142,6 +142,7 @@ class SubmissionManager:
         self._pending: dict[int, _PendingSubmission] = {}
         self._reserved: set[str] = set()
         """Names of processes that are being admitted."""
+        self._withheld: set[str] = set()
         self._submitted = 0
         ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
@@ -196,6 +197,10 @@ class SubmissionManager:
     def is_compiling(self, name: str) -> bool:
         """Returns whether a process has been accepted but not yet added to the engine."""
         return name in self._reserved
+
+    def withhold(self, name: str) -> None:
+        """Keeps a process that is compiling from starting, because a kill awaits it."""
+        self._withheld.add(name)
 
     def is_active(self, name: str) -> bool:
         """Returns whether a job or batch is compiling, pending or running."""
@@ -373,6 +378,8 @@ class SubmissionManager:
         pending = self._pending.pop(compiled.number)
         names = [process.name for process in pending.processes]
         self._reserved.difference_update(names)
+        withheld = self._withheld.intersection(names)
+        self._withheld -= withheld
         if compiled.resources is not None and compiled.resources.models is not None:
             warnings = (*pending.request.warnings, *compiled.resources.models.warnings)
             pending = pending._replace(request=replace(pending.request, warnings=warnings))
@@ -411,7 +418,8 @@ class SubmissionManager:
                 self._open_input(entry)
             self._publish("submitted", entry)
             self._batches.kill_if_cancelled(entry)
-            if entry.config.start_after_ns == 0 and entry.exit_status is None:
+            is_due = entry.config.start_after_ns == 0 and entry.name not in withheld
+            if is_due and entry.exit_status is None:
                 self._engine.placement.place(entry)
         if self._compile_queue.has_stale_artifacts and not self._pending:
             active = self._engine.processes.current.values()
