@@ -239,3 +239,17 @@ async def test_revoked_reservation_ends_its_calls_and_frees_its_account(world):
     assert ((await world.wait(job)).outcome, job.invoice_microusd) == ("bankrupt", 10_000)
     assert await reported(a) == (12_000, 12_000)
     b.destroy()  # The invariants then expect no bill for its CPU time.
+
+
+@simulated
+async def test_call_waits_for_an_api_process_that_has_not_reached_nats_yet(world):
+    a, b = await world.cluster("a", "b")
+    await drain(a)
+    job = await world.submit(a, "agent", Script((Sleep(2), CENT)), **AGENT)
+    await world.running(job)
+    world.nats.stop()
+    b.crash_api()
+    await asyncio.sleep(5)
+    world.nats.start()
+    assert (await world.wait(job)).exit_code == 0
+    assert job.invoice_microusd == 10_000

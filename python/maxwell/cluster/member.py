@@ -78,11 +78,10 @@ class Member:
     Attributes:
         name: the node name.
         reconciler: the reconciler.
-        relay: sends requests to peers; set once connected.
+        relay: sends requests to peers.
         retained_ids: IDs of jobs that must not be pruned until their batch has counted them.
     """
 
-    relay: Relay
     client: Client
     ledger: HeldLedgers
     _queue: QueueWorker
@@ -98,6 +97,7 @@ class Member:
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
         self._connection_stats: Mapping[str, int] = {"reconnects": 0}
+        self.relay: Final = Relay()
         self.vms: Final = LocalVms(self, engine, Path(config.state))
         self._monitor = EngineMonitor(self, engine, host, config.full_mw)
         self.reconciler: Final = Reconciler(
@@ -218,7 +218,7 @@ class Member:
         self._connection_stats = client.stats
         await self.pinned.start()
         await self.check_health()  # The first heartbeat must not ask for work or accounts in vain.
-        self.relay = Relay(client)
+        self.relay.client = client
         self._queue = QueueWorker(self, WorkQueue(client), self._execute)
         store = self._rows.connect(client)
         await _retry(store.open, is_logged=lambda: self._is_denied)

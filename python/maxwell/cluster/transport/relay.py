@@ -87,13 +87,23 @@ def subject_of(node: str) -> str:
 
 
 class Relay:
-    """Sends requests to peers and serves requests from them."""
+    """Sends requests to peers and serves requests from them.
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    Attributes:
+        client: the connection. Until there is one, no peer responds.
+    """
+
+    def __init__(self, client: Client | None = None) -> None:
+        self.client = client
         self._response_tasks: set[asyncio.Task[None]] = set()
         self._parts: dict[str, bytes] = {}
         """The received parts of requests, by an ID that the sender chose."""
+
+    @property
+    def _client(self) -> Client:
+        if self.client is None:
+            raise NatsError
+        return self.client
 
     @property
     def payload_bytes_max(self) -> int:
@@ -103,11 +113,11 @@ class Relay:
     @property
     def is_connected(self) -> bool:
         """Whether this node is connected to a NATS server."""
-        return self._client.is_connected
+        return self.client is not None and self.client.is_connected
 
     async def notify(self, node: str, data: bytes) -> None:
         """Sends a notification to a peer, which may not receive it."""
-        if self._client.is_connected:
+        if self.is_connected:
             with suppress(NatsError):
                 await self._client.publish(subject_of(node), _NOTIFICATION + data)
 
@@ -190,7 +200,7 @@ class Relay:
         may_stall: bool = False,
     ) -> tuple[RelayResponse, AsyncGenerator[bytes]]:
         path, _, query = path.partition("?")
-        inbox, is_stalled = self._client.new_inbox(), False
+        is_stalled = False
 
         async def answer(ping: Message) -> None:
             with suppress(NatsError):
@@ -198,6 +208,7 @@ class Relay:
 
         async with AsyncExitStack() as stack:
             try:
+                inbox = self._client.new_inbox()
                 subscription = await self._client.subscribe(inbox)
                 stack.push_async_callback(_unsubscribe, subscription)
                 if may_stall:
