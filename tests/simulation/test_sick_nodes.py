@@ -266,3 +266,16 @@ async def test_agent_on_a_home_that_hands_over_its_accounts_finishes(world, rest
     assert [attempt.node.name for attempt in job.attempts] == nodes
     assert {grant.node for grant in await b.client.ask(requests.grants())} == {"b"}
     a.disk.is_on_reserve = False
+
+
+@simulated
+async def test_change_waits_for_the_accounts_of_a_node_that_has_just_recovered(world):
+    a, b = await funded_cluster(world, "ab")
+    grant = await world.make_grant(a, "1 J")
+    a.disk.is_on_reserve = True
+    await await_holder(b)
+    a.disk.is_on_reserve = False
+    await world.next_note("a api: maxwell: taking jobs again", timeout_s=60)
+    await a.client.ask(requests.limit_account("default", "1 USD/day"))
+    await world.revoke(a, grant)
+    assert not await b.client.ask(requests.grants())

@@ -207,10 +207,9 @@ class LedgerReplicator:
         """
         if not self._holdings.held:  # The new context drops the caller's grant.
             await asyncio.create_task(self._holdings.request(ListHoldings()), context=Context())
-        if self._takeover.has_yielded:
+        if self._takeover.has_yielded and (problem := self._reconciler.metrics.problem):
             raise NodeError(
-                f"node {self._reconciler.name} has handed over its accounts: "
-                f"{self._reconciler.metrics.problem or 'it is recovering'}",
+                f"node {self._reconciler.name} has handed over its accounts: {problem}",
                 code="MX2030",
                 hint="use the node that `maxwell node ls` shows under `accounts on`",
             )
