@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from simulation.machine.programs import Call, Compute, Script
 from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, on_row
+from simulation.steps import IDLE, drain, funded_cluster, on_row, running, stored_rows
 from simulation.world import J, attempted
 
 
@@ -181,3 +181,59 @@ async def test_node_does_not_reclaim_a_job_that_ended_before_a_rollback(world):
     world.nats.delay("a")
     await asyncio.sleep(40)
     assert (await world.wait(job)).cause == "kill_requested"
+
+
+async def restore_older_backup(world, older):
+    """Restores `older`, and returns a backup whose revisions are above any that follow it."""
+    await asyncio.sleep(200)
+    newer = world.nats.snapshot()
+    await asyncio.sleep(5)
+    world.nats.rollback(older)
+    await asyncio.sleep(30)
+    return newer
+
+
+@simulated
+async def test_nodes_soon_notice_a_backup_with_higher_revisions(world):
+    nodes = await funded_cluster(world, "ab")
+    world.nats.rollback(await restore_older_backup(world, world.nats.snapshot()))
+    await asyncio.sleep(3)
+    for node in nodes:
+        noticed = [line for line in world.trace if f"{node.name} api: maxwell: JetStream" in line]
+        assert len(noticed) == 2
+
+
+@simulated
+async def test_outdated_row_with_a_higher_revision_is_replaced(world):
+    a, b = await funded_cluster(world, "ab")
+    older = world.nats.snapshot()
+    await asyncio.sleep(200)
+    await drain(b)
+    job = await world.submit(a, "job", IDLE, restart="lost")
+    newer = await restore_older_backup(world, older)
+    await drain(b, on=False)
+    await drain(a)
+    await world.running(job, 2)
+    await asyncio.sleep(2)
+    world.nats.rollback(newer)
+    await asyncio.sleep(40)
+    assert (running(world), len(job.attempts)) == ({"job": "b"}, 2)
+    assert stored_rows(world)["job"].fence == 2
+
+
+@simulated
+async def test_job_that_waits_for_a_restart_is_not_restored_to_its_last_attempt(world):
+    (a,) = await funded_cluster(world, "a")
+    job = await world.submit(a, "job", IDLE, restart="lost")
+    await asyncio.sleep(2)
+    backup = world.nats.snapshot()
+    await drain(a)
+    await a.stop()
+    await a.start()
+    await asyncio.sleep(10)
+    assert stored_rows(world)["job"].state == "waiting"
+    world.nats.rollback(backup)
+    await asyncio.sleep(5)
+    assert stored_rows(world)["job"].state == "waiting"
+    await drain(a, on=False)
+    await world.running(job, 2)

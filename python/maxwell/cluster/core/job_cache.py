@@ -26,7 +26,8 @@ class ObservedRevision(NamedTuple):
     at_ms: int
 
 
-_ORDER: Final = ("waiting", "reserved", "running", "ended")
+_ORDER: Final = ("reserved", "running", "waiting", "ended")
+"""The order of the states that share a fence. A waiting job gets the next one from its claim."""
 
 
 def is_newer(row: JobRow, other: JobRow | None) -> bool:
@@ -34,6 +35,12 @@ def is_newer(row: JobRow, other: JobRow | None) -> bool:
     if other is None or row.id != other.id:
         return other is None or row.made_at > other.made_at
     return _progress(row) > _progress(other)
+
+
+def _is_ahead(row: JobRow, other: JobRow) -> bool:
+    """Returns whether the first row shows a later attempt or state of the same submission."""
+    is_same = (row.id, row.made_at) == (other.id, other.made_at)
+    return is_same and _progress(row)[:2] > _progress(other)[:2]
 
 
 def _progress(row: JobRow) -> tuple[int, int, bool]:
@@ -71,6 +78,8 @@ class JobCache:
         if name in self.seen and self.seen[name].revision >= revision:
             return False
         self.seen[name] = ObservedRevision(revision, now_ms)
+        if row is not None and (cached := self.rows.get(name)) and _is_ahead(cached, row):
+            self.to_restore[name] = cached  # A rollback can also bring higher revisions.
         # A job with a write in flight is reconciled when that write completes.
         if name not in self.writing and (self.is_in_use(name) or (row and row.state != "ended")):
             self.dirty.add(name)

@@ -205,7 +205,9 @@ class ClusterStore:
             stored = str(error.description).rpartition("sequence: ")[2]
             if stored.isdigit() and self._is_lost(kind, int(stored), action.last):
                 self.on_lost_writes()
-            elif kind == "job" and stored == "0":
+            elif kind == "node":
+                self._restart_watch.set()  # A server that has restarted has lost the watch.
+            elif stored == "0":
                 with suppress(TimeoutError, NatsError):
                     # A rollback also removes keys, but those rows must be restored.
                     seen = self.last_revision
