@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from cluster.nodes import cluster, placing_on
+from executor.sandbox import sandbox_error
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
@@ -111,6 +112,13 @@ def test_nats_neither_stores_nor_relays_a_secret(tmp_path):
             assert run(a).exit_code == run(b).exit_code == 0
             assert run(b, count=2).batch.succeeded == 2
             pinned = b.client.submit(["sleep", "3600"], cwd=work)
+            if sandbox_error() is None:
+                box = a.client.process(
+                    b.client.submit(["sleep", "60"], cwd=work, confine=True).name
+                )
+                box.exec_detached(["sleep", "60"], env=ENV)
+                assert box.exec_list()[0].env == ENV
+                box.kill()
             keys["b"].write_text(NEW)
             with pytest.raises(MaxwellError, match="node b lacks the key"):
                 a.client.process(pinned.name).exec("true", env=ENV)

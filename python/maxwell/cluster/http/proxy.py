@@ -30,7 +30,7 @@ from maxwell.daemon.http.routes import ROUTES
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Coroutine
+    from collections.abc import AsyncIterator, Callable, Coroutine
 
     from starlette.requests import Request
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -44,6 +44,7 @@ IDLE_TIMEOUT_S: Final = 20.0
 _PART_BYTES: Final = 256 << 10
 """A body is encrypted in parts, because a task list can make it large."""
 _PATHS_WITH_ENV: Final = re.compile(rf"{API}/processes(/[^/]+/exec)?")
+_LISTINGS_WITH_ENV: Final = re.compile(rf"{API}/processes/[^/]+/exec")
 _UNKNOWN_ENDPOINT: Final = b'{"code":"MX1001"'
 _FRAME_HEADER: Final = struct.Struct(">BI")
 
@@ -93,7 +94,7 @@ class _Envelope(msgspec.Struct, frozen=True, kw_only=True):
     files: tuple[str, ...]
     """Digests of files to download before serving the request."""
     key_check: str = ""
-    """Set if the body is encrypted; see `EnvEncryption.key_check`."""
+    """Set if the body, or a successful response to GET, is encrypted. See `EnvEncryption`."""
     confirms_end: bool = False
     """Whether to ask if the body was whole. The relay ends an interrupted stream like any other."""
 
@@ -163,7 +164,8 @@ class ProxyClient:
         """
 
         async def proxy(scope: Scope, receive: Receive, send: Send) -> None:
-            has_env = scope["method"] == "POST" and _PATHS_WITH_ENV.fullmatch(scope["path"])
+            paths = {"POST": _PATHS_WITH_ENV, "GET": _LISTINGS_WITH_ENV}.get(scope["method"])
+            has_env = paths and paths.fullmatch(scope["path"])
             try:
                 key_check = self._member.env.key_check() if has_env else ""
             except MaxwellError as refusal:
@@ -201,13 +203,16 @@ class ProxyClient:
         """Relays a peer's response. Returns an error, or raises it if the response has started."""
         pipe, has_started = self._bodies[envelope.id], False
         head: Message | None = None
-        chunks = None
+        chunks, is_encrypted = None, False
         try:
             path = f"{PROXY_PATH}?request={quote(encode(envelope))}"
             _, chunks = await self._member.relay.stream(node, path, may_stall=True)
             async for kind, data in read_frames(chunks):
                 if kind == Frame.HEAD:
-                    head = msgspec.msgpack.decode(data)
+                    head = decoded = msgspec.msgpack.decode(data)
+                    is_encrypted = _has_encrypted_response(envelope, decoded)
+                elif is_encrypted and data:
+                    data = await _convert(self._member.env.decrypt_stream, data)
                 elif kind == Frame.KEEP_ALIVE and pipe.is_closed and not pipe.is_complete:
                     break  # The transfer of the request body timed out.
                 has_body = kind in (Frame.DATA, Frame.END)
@@ -258,6 +263,19 @@ class ProxyClient:
         return Response()
 
 
+def _has_encrypted_response(envelope: _Envelope, head: Message) -> bool:
+    return bool(envelope.key_check) and envelope.method == "GET" and head["status"] == HTTPStatus.OK
+
+
+async def _convert(
+    cipher: Callable[[AsyncIterator[bytes]], AsyncIterator[bytes]], data: bytes
+) -> bytes:
+    async def source() -> AsyncIterator[bytes]:
+        yield data
+
+    return b"".join([part async for part in cipher(source())])
+
+
 def _is_known(envelope: _Envelope) -> bool:
     """Returns whether this version has the requested endpoint."""
     return any(compile_path(route.path)[0].match(envelope.path) for route in ROUTES)
@@ -293,13 +311,19 @@ class ProxyServer:
         self, envelope: _Envelope, _scope: Scope, _receive: Receive, send: Send
     ) -> None:
         body, frames = _BodyPipe(), asyncio.Queue[bytes](1)
+        is_encrypted = False
 
         async def send_frames(message: Message) -> None:
+            nonlocal is_encrypted
             if message["type"] == "http.response.start":
+                is_encrypted = _has_encrypted_response(envelope, message)
                 frame = encode_frame(Frame.HEAD, msgspec.msgpack.encode(message))
             else:
                 kind = Frame.DATA if message.get("more_body") else Frame.END
-                frame = encode_frame(kind, message.get("body", b""))
+                data = message.get("body", b"")
+                if is_encrypted:
+                    data = await _convert(self._member.env.encrypt_stream, data)
+                frame = encode_frame(kind, data)
             if not body.is_closed:
                 await frames.put(frame)
 
