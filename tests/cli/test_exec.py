@@ -149,7 +149,7 @@ def test_end_of_the_job_is_an_error(daemon: DaemonProcess, name: str) -> None:
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
-    [("box --", "a command"), ("box -d sh", "COMMAND &"), ("-it box sh", "not a terminal")],
+    [("box --", "a command"), ("box --list sh", "no command"), ("-it box sh", "not a terminal")],
 )
 def test_usage_errors(tmp_path: Path, arguments: str, message: str) -> None:
     result = maxwell("exec", "--node", str(tmp_path), *arguments.split(), cwd=tmp_path)

@@ -218,3 +218,4 @@ def check_memory_limit(job):
     done = job.exec(["python3", "-ISc", "a = [b'x' * 10_000_000 for _ in range(90)]"])
     assert (done.exit_code, b"memory limit" in done.stderr) == (137, True)
     job.exec(f"kill {pid}", check=True)
+    await_true("it has ended", lambda: not job.exec_list())

@@ -151,7 +151,8 @@ def test_commands_and_copies_run_in_the_job_and_are_billed_to_it(nodes, connect,
 @only(*DAEMON_MODES)
 def test_detached_commands_files_and_ports_of_a_confined_job(nodes, connect, start):
     node = connect(nodes.home)
-    job = node.process(start(connect(nodes.worker), confine=True).name)
+    job = node.process(start(connect(nodes.worker), confine=True, memory_max="256MiB").name)
+    sandbox_checks.check_memory_limit(job)
     sandbox_checks.check_detached_commands(node, job)
     sandbox_checks.check_files(node, job)
     sandbox_checks.check_ports(node, job)

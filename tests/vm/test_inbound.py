@@ -53,7 +53,7 @@ while True:
                 del clients[ready]
                 ready.close()
 """
-IDENTITY = "echo $(id; pwd; umask; cat /proc/self/cgroup) $PATH $HOME"
+IDENTITY = "echo $(id; pwd; umask; cut -d/ -f2 /proc/self/cgroup) $PATH $HOME"
 SCRIPT = f"{IDENTITY}; exec python3 -ISc '{SERVER}'"
 
 

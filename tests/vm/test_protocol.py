@@ -156,7 +156,7 @@ def test_exec_and_published_ports_have_separate_limits():
     with contextlib.ExitStack() as stack:
         port, exec_socket = (listen(stack, limit + 1)[0] for limit in (PUBLISHED_MAX, EXECS_MAX))
         inbound = Inbound({port: 80, exec_socket: 0}, streams, state, lambda *x: sent.append(x))
-        for listener in [port] * 300 + [exec_socket] * 100:
+        for listener in [port] * 300 + [exec_socket] * 400:
             inbound.accept({listener})
         assert [frame[2] for frame in sent] == [b"P\0"] * PUBLISHED_MAX + [b"\0\0"] * EXECS_MAX
         assert inbound.descriptors() == []

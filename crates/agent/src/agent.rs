@@ -37,6 +37,7 @@ impl Agent {
         let mask = SigSet::from(Signal::SIGCHLD);
         mask.thread_block()?;
         command::create_cgroup()?;
+        crate::thrashing::guard()?;
         let (near, far) = UnixStream::pair()?;
         let mut streams = Streams::new();
         streams.add(FILES, OwnedFd::from(near).into())?;

@@ -35,6 +35,8 @@ use crate::sys::PollSet;
 const OUTPUT_DELAY: Duration = Duration::from_millis(250);
 /// The time for which a follower that reads nothing can hold up a detached command.
 const STALL_MAX: Duration = Duration::from_secs(30);
+/// The longest wait for a confined command's supervisor to notice an OOM kill.
+const SUPERVISOR_DELAY: Duration = Duration::from_secs(2);
 // Flags of a START frame.
 const HAS_TERMINAL: u32 = 1;
 /// The frame starts nothing. It makes a server of an earlier release fail recognizably.
@@ -69,7 +71,7 @@ struct Server {
 impl Server {
     /// Serves until the host disconnects. Closing first could make a relay drop the last frames.
     fn serve(&mut self) -> io::Result<()> {
-        let mask = Signal::SIGCHLD | Signal::SIGTERM;
+        let mask = Signal::SIGCHLD | Signal::SIGTERM | Signal::SIGURG;
         mask.thread_set_mask()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         let mut clients = vec![Client::new(io::stdin().as_fd().try_clone_to_owned()?.into())?];
@@ -90,7 +92,9 @@ impl Server {
             let has_signals = poll.is_ready(&signals);
             while has_signals && let Some(signal) = signals.read_signal()? {
                 if signal.ssi_signo == Signal::SIGTERM as u32 {
-                    self.ending = Ending::JobIsEnding;
+                    self.ending = Ending::Interrupted;
+                } else if let Some(process) = &mut self.process {
+                    process.has_met_limit |= signal.ssi_signo == Signal::SIGURG as u32;
                 }
             }
             self.advance(&poll, has_signals, &mut clients)?;
@@ -121,7 +125,8 @@ impl Server {
             let has_input = client::next_writer(clients).is_some_and(|x| clients[x].has_input());
             process.stdio.register(&mut poll, has_input, stalled_since.is_none());
             let stall = stalled_since.filter(|_| self.is_detached()).map(|time| time + STALL_MAX);
-            let exit = self.exited_at.map(|time| time + OUTPUT_DELAY);
+            let delay = if process.awaits_supervisor() { SUPERVISOR_DELAY } else { OUTPUT_DELAY };
+            let exit = self.exited_at.map(|time| time + delay);
             due = [stall, exit, self.deadline].into_iter().flatten().min();
         }
         let rest_ms = due.map(|time| time.saturating_duration_since(Instant::now()).as_millis());
@@ -155,6 +160,9 @@ impl Server {
         let Some(status) = process.status else { return Ok(()) };
         self.listener = None;
         let delay = self.exited_at.get_or_insert_with(Instant::now).elapsed();
+        if delay < SUPERVISOR_DELAY && process.awaits_supervisor() {
+            return Ok(());
+        }
         if !process.stdio.has_output() || delay >= OUTPUT_DELAY {
             process.stdio.read_buffered_output(&mut emit);
             if let Some(line) = process.out_of_memory_notice() {

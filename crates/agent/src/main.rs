@@ -28,6 +28,7 @@ mod placeholder;
 mod port;
 mod streams;
 mod sys;
+mod thrashing;
 mod user;
 
 use std::env;

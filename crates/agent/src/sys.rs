@@ -45,6 +45,12 @@ impl PollSet {
     }
 }
 
+/// Reads the number on the first line of a kernel file that starts with `name`.
+pub(crate) fn kernel_field(path: &str, name: &str, radix: u32) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
+}
+
 pub(crate) fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     fcntl(fd, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok(())

@@ -13,10 +13,12 @@ pub(crate) struct MemoryController {
 
 impl MemoryController {
     /// Sets a hard limit that swap cannot extend; returns whether the kernel accepted it.
-    pub(crate) fn set_limit(&self, limit_bytes: u64) -> bool {
+    ///
+    /// With `kills_all`, cgroup v2 kills every process at the limit instead of one.
+    pub(crate) fn set_limit(&self, limit_bytes: u64, kills_all: bool) -> bool {
         let limit = &*limit_bytes.to_string();
         let (name, optional): (_, &[_]) = if self.is_v2 {
-            ("max", &[("swap.max", "0"), ("oom.group", "1")])
+            ("max", &[("swap.max", "0"), ("oom.group", if kills_all { "1" } else { "0" })])
         } else {
             // A v1 cgroup inherits a disabled OOM killer, which would hang the job at its limit.
             (
@@ -38,14 +40,14 @@ impl MemoryController {
         read(self.path("stat")).map(|text| parse_stat(&text)).unwrap_or_default()
     }
 
-    /// Returns whether the OOM killer has killed one of the command's processes.
-    pub(crate) fn was_oom_killed(&self) -> bool {
+    /// Returns how many of the command's processes the OOM killer has killed.
+    pub(crate) fn oom_kills(&self) -> u64 {
         let count = |name, key| counter(&read(self.path(name))?, key);
         if !self.is_v2 {
-            return count("oom_control", "oom_kill") > Some(0);
+            return count("oom_control", "oom_kill").unwrap_or(0);
         }
         // `memory.events` also counts kills caused by the limit of a nested cgroup.
-        count("events.local", "oom") != Some(0) && count("events", "oom_kill") > Some(0)
+        count("events", "oom_kill").filter(|_| count("events.local", "oom") != Some(0)).unwrap_or(0)
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -13,6 +13,7 @@ mod cgroup_memory;
 mod cgroup_parents;
 mod channel;
 mod erasure;
+mod exec_commands;
 mod fork_server;
 mod kernel_files;
 mod launch;

@@ -1,15 +1,18 @@
 //! Samples a tree's memory and process count, and detects the limits that it has exceeded.
 
 use crate::erasure::ErasureMeter;
+use crate::exec_commands;
 use crate::memory::{self, MemorySample};
 use crate::pacing::{INTERVAL_NS, Pacing};
 use crate::process_tree::descendants;
-use crate::protocol::Settings;
+use crate::protocol::{Program, Settings};
 use crate::sys::{self, Pid};
 use crate::tree::Tree;
 
 /// The number of processes that a memory estimate reads on an overloaded host.
 const ESTIMATE_PROCESSES_MAX: usize = 16;
+/// The time after an exec command's OOM kill in which a killed job counts as a victim too.
+const SHARED_OOM_NS: u64 = 5_000_000_000;
 
 /// A limit's name in the `limit` report, and the usage that exceeded it.
 pub(crate) type Excess = (&'static str, u64);
@@ -38,6 +41,11 @@ pub(crate) struct Sampler {
     sampled_limit: Option<u64>,
     /// The memory limit if the kernel enforces it, until it has been exceeded.
     kernel_limit: Option<u64>,
+    /// Whether the job is confined, so that exec commands may die in its place.
+    is_enterable: bool,
+    had_exec_commands: bool,
+    /// The number of OOM kills that were put down to exec commands, and the time of the last.
+    exec_kills: Option<(u64, u64)>,
     processes_max: u64,
     erasure_tax: bool,
     /// Counters that `record_erasure` has yet to see.
@@ -49,8 +57,10 @@ pub(crate) struct Sampler {
 impl Sampler {
     /// Takes on the limits, and hands the memory limit to the kernel if possible.
     pub(crate) fn set_limits(&mut self, settings: &Settings, tree: &Tree) {
+        self.is_enterable = settings.program == Program::SignalProxy;
+        let kills_all = !self.is_enterable;
         let is_accepted =
-            |&limit: &u64| tree.memory().is_some_and(|memory| memory.set_limit(limit));
+            |&limit: &u64| tree.memory().is_some_and(|memory| memory.set_limit(limit, kills_all));
         self.kernel_limit = settings.memory_max.filter(is_accepted);
         self.sampled_limit = settings.memory_max.filter(|_| self.kernel_limit.is_none());
         (self.processes_max, self.erasure_tax) = (settings.processes_max, settings.erasure_tax);
@@ -67,9 +77,22 @@ impl Sampler {
     }
 
     /// Returns the memory limit the first time that the kernel is found to have enforced it.
-    pub(crate) fn take_oom_kill(&mut self, tree: &Tree) -> Option<Excess> {
-        let was_killed = |_: &mut u64| tree.memory().is_some_and(|memory| memory.was_oom_killed());
-        self.kernel_limit.take_if(was_killed).map(|limit| ("memory", limit))
+    ///
+    /// The kernel chooses exec commands first, and their death does not end the job. `was_killed`
+    /// tells whether the job's own command has just died of SIGKILL.
+    pub(crate) fn take_oom_kill(&mut self, tree: &Tree, was_killed: bool) -> Option<Excess> {
+        let kills = self.kernel_limit.and(tree.memory())?.oom_kills();
+        let is_recent = |(_, at_ns): (u64, u64)| sys::now_ns() - at_ns < SHARED_OOM_NS;
+        if kills <= self.exec_kills.map_or(0, |(count, _)| count) {
+            self.exec_kills.filter(|&last| was_killed && is_recent(last))?;
+        } else if self.is_enterable
+            && !was_killed
+            && (exec_commands::notify_servers(&tree.pids()) || self.had_exec_commands)
+        {
+            self.exec_kills = Some((kills, sys::now_ns()));
+            return None;
+        }
+        self.kernel_limit.take().map(|limit| ("memory", limit))
     }
 
     /// Brings the next memory sample forward if the tree has become busier since the last one.
@@ -112,7 +135,11 @@ impl Sampler {
         self.walk_ns = sys::own_cpu_ns() - started_ns;
         self.last_walk = Some((at.now_ns, self.walk_ns));
         self.memory_due_ns = at.now_ns + pacing.measurement_delay_ns(self.walk_ns);
-        if self.sampled_limit.is_some_and(|limit| self.memory_bytes > limit) {
+        self.had_exec_commands =
+            self.is_enterable && self.has_memory_limit() && !exec_commands::mark(&pids).is_empty();
+        if let Some(excess @ 1..) = self.sampled_limit.map(|x| self.memory_bytes.saturating_sub(x))
+            && !(self.is_enterable && exec_commands::free_memory(&pids, excess))
+        {
             return Some(("memory", self.memory_bytes));
         }
         if needs_freeze {

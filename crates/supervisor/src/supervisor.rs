@@ -431,7 +431,8 @@ impl Supervisor {
         self.main.status = Some(status);
         self.main.term_at_ns = Some(now_ns + TERM_DELAY_NS);
         self.main.kill_at_ns = Some(now_ns + TERM_DELAY_NS + KILL_DELAY_NS);
-        if let Some(excess) = self.sampler.take_oom_kill(&self.tree) {
+        let was_killed = [-libc::SIGKILL, 128 + libc::SIGKILL].contains(&status);
+        if let Some(excess) = self.sampler.take_oom_kill(&self.tree, was_killed) {
             self.report_excess(excess);
             self.main.kill_at_ns = Some(now_ns);
         }
@@ -509,7 +510,7 @@ impl Supervisor {
             self.sampler.memory_due_ns = 0; // This sample stands until the job runs again.
         }
         // On cgroup v1, the kernel kills only one process.
-        let mut excess = self.sampler.take_oom_kill(&self.tree);
+        let mut excess = self.sampler.take_oom_kill(&self.tree, false);
         let is_overloaded = runnable_count() > self.settings.runnable_per_core_max * self.cores;
         if is_overloaded && !(self.is_realtime || sleeps || self.sampler.has_memory_limit()) {
             self.sampler.estimate(&self.tree, now_ns);

@@ -35,7 +35,7 @@ pub(super) enum Role {
 pub(super) enum Ending {
     #[default]
     Normal,
-    JobIsEnding,
+    Interrupted,
     TimedOut,
 }
 

@@ -19,6 +19,7 @@ use super::sys;
 use crate::accounts::{Account, Table};
 use crate::command::CGROUP;
 use crate::frame::{self, Frame};
+use crate::sys::kernel_field;
 
 /// Linux's usual limit on the arguments and variables of a program.
 const COMMAND_BYTES_MAX: usize = 2 << 20;
@@ -119,7 +120,15 @@ impl Launch {
         })?;
         let leader = Pid::from_raw(child.id().cast_signed());
         let description = self.describe(child.id(), directory, has_terminal);
-        Ok(Process { child, leader, stdio, status: None, description, oom_kills })
+        Ok(Process {
+            child,
+            leader,
+            stdio,
+            status: None,
+            description,
+            oom_kills,
+            has_met_limit: false,
+        })
     }
 
     fn account(&self) -> Result<Option<Account>, Failure> {
@@ -165,13 +174,14 @@ fn may_switch_user() -> bool {
     mask & SWITCH_CAPABILITIES == SWITCH_CAPABILITIES
 }
 
+/// In a confined command, this includes the kills in the rest of the host.
 fn count_oom_kills() -> Option<u64> {
-    kernel_field(&format!("{CGROUP}/memory.events"), "oom_kill ", 10)
+    kernel_field("/proc/vmstat", "oom_kill ", 10)
 }
 
-fn kernel_field(path: &str, name: &str, radix: u32) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
+/// Returns the memory limit of a VM. Only its supervisor knows that of a confined command.
+fn vm_limit_bytes() -> Option<u64> {
+    kernel_field(&format!("{CGROUP}/memory.max"), "", 10)
 }
 
 pub(super) struct Process {
@@ -181,8 +191,10 @@ pub(super) struct Process {
     /// The exit code or the negated signal number.
     pub(super) status: Option<i32>,
     pub(super) description: String,
-    /// The job's count at the start. `None` if it is unknown, or the host has killed the command.
+    /// The count at the start. `None` if it is unknown, or the host has killed the command.
     oom_kills: Option<u64>,
+    /// Whether a confined command's supervisor has reported a kill at the memory limit.
+    pub(super) has_met_limit: bool,
 }
 
 impl Process {
@@ -198,15 +210,29 @@ impl Process {
         Ok(())
     }
 
-    /// Returns a line for the user if the OOM killer ended the command, or a shell's last child.
+    /// Returns a line for the user if the memory limit ended the command, or a shell's last child.
     pub(super) fn out_of_memory_notice(&self) -> Option<String> {
-        let was_killed = [-libc::SIGKILL, 128 + libc::SIGKILL].contains(&self.status?);
-        if !was_killed || count_oom_kills()? <= self.oom_kills? {
-            return None;
-        }
-        let limit_mib = kernel_field(&format!("{CGROUP}/memory.max"), "", 10)? >> 20;
+        let size = match vm_limit_bytes() {
+            Some(bytes) if self.may_be_oom_victim() => format!(" of {} MiB", bytes >> 20),
+            _ if self.has_met_limit && self.was_killed() => String::new(),
+            _ => return None,
+        };
         let end = if self.stdio.is_terminal() { "\r\n" } else { "\n" };
-        Some(format!("maxwell: killed at the job's memory limit of {limit_mib} MiB{end}"))
+        Some(format!("maxwell: killed at the job's memory limit{size}{end}"))
+    }
+
+    /// Whether the supervisor may be about to report a kill. It needs to find this server alive.
+    pub(super) fn awaits_supervisor(&self) -> bool {
+        !self.has_met_limit && self.may_be_oom_victim() && vm_limit_bytes().is_none()
+    }
+
+    fn may_be_oom_victim(&self) -> bool {
+        self.was_killed() && count_oom_kills() > self.oom_kills
+    }
+
+    fn was_killed(&self) -> bool {
+        let statuses = [Some(-libc::SIGKILL), Some(128 + libc::SIGKILL)];
+        self.oom_kills.is_some() && statuses.contains(&self.status)
     }
 
     /// Kills the command's session, and returns whether the command was still running.

@@ -13,6 +13,7 @@ use nix::sys::stat::Mode;
 use crate::user::User;
 
 /// The OOM killer prefers the command to its server and to the job's own processes.
+/// In a confined command, only the supervisor can set this.
 const OOM_SCORE_ADJ: &[u8] = b"1000";
 
 /// Restores the signals that the parent ignored. `Command` restores SIGPIPE in a child.
