@@ -13,7 +13,7 @@ from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
     2: "3d87447f013de642",
-    3: "61c36ebc042da094",
+    3: "eac2f1cf242c8fa8",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -37,6 +37,37 @@ DIRECTORY_BYTES_MAX: Final = 256 << 20
 """The size limit of an uploaded working directory, which the guest keeps in memory."""
 
 
+class NewSandbox(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Makes a VM a sandbox: it gets no directory or variable of the host, and stays on its node."""
+
+    timeout: str = "5 min"
+    """The time until it is killed, which `/timeout` can change."""
+    labels: dict[str, str] = {}
+    """Text for the client's own use, which the job's status repeats."""
+    wants_internet: bool = False
+    """Whether the client asked for open network access. The job gets a warning instead."""
+
+
+class Timeout(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A request to restart a sandbox's timeout. It also restarts when a pause ends."""
+
+    timeout: str
+    on_timeout: Literal["kill", "pause"] | None = None
+    """Unchanged if omitted."""
+
+
+class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
+    """The settings of a sandbox that is not exiting."""
+
+    labels: dict[str, str]
+    expires_unix_ms: int
+    on_timeout: Literal["kill", "pause"]
+    cores: int
+    memory_max_bytes: int
+    disk_max_bytes: int
+    allow_hosts: tuple[str, ...]
+
+
 class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """A request to run one process or all processes of a fleet file."""
 
@@ -75,6 +106,7 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """The variables that the node did not keep for a retry, and will not keep this time."""
     carry_node: str = ""
     """For a retry, the cluster node that has the `carry` directory, if it forwarded the batch."""
+    sandbox: NewSandbox | None = None
 
     def __post_init__(self) -> None:
         # Authorization and placement recognize a command by its key, also for an entry point.
@@ -220,6 +252,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Identifies the uploaded working directory, from which results can be downloaded."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
+    sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:
         if self.outcome is not None and self.cause is None:

@@ -264,6 +264,16 @@ class PortMapping(msgspec.Struct, frozen=True):
         return self.port if self.host_port is None else self.host_port
 
 
+class SandboxConfig(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a VM that has none of the host's files or variables, and that expires."""
+
+    labels: dict[str, str] = {}
+    timeout_ns: int
+    on_timeout: Literal["kill", "pause"] = "kill"
+    expires_s: float = 0.0
+    """When the timeout ends, as Unix time; 0 until the node has admitted the job."""
+
+
 class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Configuration of one process, or the template of a batch submitted to a daemon."""
 
@@ -361,6 +371,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the uploaded working directory, if there is one. Set by the daemon."""
     guest_folder: str = ""
     """A VM's working directory in the guest, if `folder` is a copy of it. Set by the cluster."""
+    sandbox: SandboxConfig | None = None
+    """Set by the daemon, from the submission."""
     has_default_funds: bool = False
     """Whether a job with `top_up` or a grant omitted `funds`, and so may start with less."""
     cores: int = 1

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from maxwell.executor.confine.network import NetworkPolicy
     from maxwell.executor.job_listeners import ListenerSpec
     from maxwell.vm.images.store import Image
-    from maxwell.vm.spec import Backend, Progress
+    from maxwell.vm.spec import Backend, Progress, Share
 
 KERNEL_MIB: Final = 128
 """Guest memory for the kernel and the agent."""
@@ -96,9 +96,10 @@ def prepare_vm(
     """
     progress = progress or (lambda text: None)
     sandbox = checked_bubblewrap()
-    shares = plan_shares(
-        cwd, spec.dirs, os.environ, Confinement(env_files=spec.env_files), patterns=spec.exclude
-    )
+    shares: tuple[Share, ...] = ()
+    if spec.sandbox is None:
+        confinement = Confinement(env_files=spec.env_files)
+        shares = plan_shares(cwd, spec.dirs, os.environ, confinement, patterns=spec.exclude)
     memory_mib = guest_memory_mib(spec.memory_max_bytes)
     _check_host_memory(memory_mib)
     backend = select_backend(emulate=spec.emulate, progress=progress)
@@ -193,18 +194,20 @@ def wrap(
         ConfigError: MX1060 if a directory cannot be shared.
     """
     gateway = {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
-    shares = plan_shares(
-        cwd or Path.cwd(),
-        spec.dirs,
-        environ,
-        confinement,
-        gateway,
-        excluded=prepared.excluded,
-        patterns=spec.exclude,
-    )
-    if spec.guest_folder:
+    shares: tuple[Share, ...] = ()
+    if spec.sandbox is None:
+        shares = plan_shares(
+            cwd or Path.cwd(),
+            spec.dirs,
+            environ,
+            confinement,
+            gateway,
+            excluded=prepared.excluded,
+            patterns=spec.exclude,
+        )
+    if shares and spec.guest_folder:
         shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
-    if spec.directory_id or spec.guest_folder:
+    if shares and (spec.directory_id or spec.guest_folder):
         first = msgspec.structs.replace(
             shares[0], free_bytes_min=_FREE_BYTES_MIN, has_quota=spec.is_tenant
         )
@@ -225,7 +228,7 @@ def wrap(
         passed["TERM"] = "xterm"  # The image may not describe the host's terminal.
     writable = [share.guest for share in shares if not share.read_only]
     process = resolve_process(prepared.image, _command(prepared.image, spec), spec.user, writable)
-    account, directory = process.account, process.directory or shares[0].guest
+    account, directory = process.account, process.directory or (shares[0].guest if shares else "/")
     variables = process_variables(prepared.image, account, passed, confinement.env)
     variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": directory}
     command = GuestCommand(
@@ -249,7 +252,7 @@ def wrap(
         listeners=listeners,
         disk=str(disk.absolute()),
         base_cache=str(vm_directory() / "directories"),
-        warnings=process.warnings,
+        warnings=() if spec.sandbox else process.warnings,
         template=prepared.template,
         checkpoint="" if checkpoint is None else str(checkpoint.absolute()),
     )

@@ -248,7 +248,9 @@ class Session:
         return ready.keys() & set(others)
 
     def _save_baselines(self) -> None:
-        if self._disk is not None and (state := self.transfer.state()) != self._saved_state:
+        if self._disk is None or not self._share_paths:
+            return  # Without them, the disk is not kept for recovery.
+        if (state := self.transfer.state()) != self._saved_state:
             save_baselines(self._disk, state)
             self._saved_state = state
 

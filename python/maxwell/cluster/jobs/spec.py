@@ -34,6 +34,8 @@ def is_portable(submission: Submission) -> bool:
     process = submission.process
     if process is None or submission.attach or process.get("account", "") is None:
         return False
+    if submission.sandbox is not None:
+        return False
     pinning = ("always",) if submission.carry else ("always", "unless_carried")
     if any(option.pins in pinning and option.key in process for option in JOB_OPTIONS):
         return False

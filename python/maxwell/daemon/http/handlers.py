@@ -39,6 +39,7 @@ from maxwell.daemon.http.job_ports import connect_port
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
+from maxwell.daemon.http.sandbox_submissions import as_sandbox, read_timeout
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.upload import receive_upload
@@ -110,6 +111,7 @@ class Handlers:
             check_submission(submission)
             await self._copy_operator_files(submission)
             operation = restrict_tenant(await read_submission(submission, uploads))
+            operation = as_sandbox(operation, submission)
             if operation.tasks is not None and REQUEST_GRANT.get():
                 self._check_task_space(operation.tasks.size_bytes)
             if "funds" not in (submission.process or {}):
@@ -344,6 +346,11 @@ class Handlers:
     async def fund(self, request: Request) -> Response:
         return await self._process_response(
             read_funding(await read_json_body(request, api.Fund), _name(request))
+        )
+
+    async def timeout(self, request: Request) -> Response:
+        return await self._process_response(
+            read_timeout(await read_json_body(request, api.Timeout), _name(request))
         )
 
     async def bid(self, request: Request) -> Response:

@@ -26,8 +26,19 @@ from maxwell.grants.job_names import SEPARATOR, unqualified_name
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-_PROCESS_PATH: Final = re.compile(rf"{api.API}/processes/([^/]+)(/\w+|/exec/[^/]+)?")
-_STATUS_RESOURCES: Final = (None, "/wait", "/kill", "/fund", "/bid", "/pause", "/resume")
+_PROCESS_PATH: Final = re.compile(
+    rf"{api.API}/processes/([^/]+)(/\w+|/(?:exec|files|ports)/[^/]+)?"
+)
+_STATUS_RESOURCES: Final = (
+    None,
+    "/wait",
+    "/kill",
+    "/fund",
+    "/bid",
+    "/pause",
+    "/resume",
+    "/timeout",
+)
 """The subresources that return a job's status. Job output and files must pass unchanged."""
 _UNKNOWN_JOB: Final = b'{"code":"MX2002"'
 _CHOICES_MAX: Final = 10

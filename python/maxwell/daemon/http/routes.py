@@ -196,6 +196,15 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
         error_statuses=(400, 404, 409, 502),
     ),
     Route(
+        "timeout",
+        "POST",
+        f"{_PROCESS_PATH}/timeout",
+        "Restart a sandbox's timeout",
+        api.Process,
+        body=api.Timeout,
+        error_statuses=(400, 404),
+    ),
+    Route(
         "pause",
         "POST",
         f"{_PROCESS_PATH}/pause",

@@ -23,6 +23,7 @@ from maxwell.config.schema import AccountConfig, mark_default_funds
 from maxwell.config.tasks import LIST_BYTES_MAX
 from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.sandbox_submissions import check_sandbox_submission
 from maxwell.daemon.http.task_submissions import read_tasks, retry_submission
 from maxwell.daemon.rpc.messages import (
     DEFAULT_ACCOUNT,
@@ -107,6 +108,7 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     Raises:
         ConfigError: see `maxwell.config.load_fleet`.
     """
+    check_sandbox_submission(body)
     rows = [] if body.tasks is None else body.tasks.rows
     body, tasks = await asyncio.to_thread(read_tasks, body) if rows else read_tasks(body)
     request = await _read_submission(replace(body, tasks=None), uploads)

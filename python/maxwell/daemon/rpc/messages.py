@@ -6,7 +6,7 @@ response follows the events that its request caused.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -211,6 +211,14 @@ class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
     reason: str = ""
 
 
+class SetTimeout(msgspec.Struct, frozen=True, tag="timeout"):
+    """Restarts a sandbox's timeout."""
+
+    name: str
+    timeout_ns: int
+    on_timeout: Literal["kill", "pause"] | None = None
+
+
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
     """Tells the engine how long this node may keep running its cluster jobs.
 
@@ -362,6 +370,7 @@ Operation: TypeAlias = (
     | Give
     | Allow
     | Rebid
+    | SetTimeout
     | Lease
     | Renew
     | Replicated

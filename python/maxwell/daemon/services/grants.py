@@ -303,6 +303,7 @@ class GrantManager:
                 | messages.Kill(name=name)
                 | messages.Give(name=name, is_account=False)
                 | messages.Rebid(name=name)
+                | messages.SetTimeout(name=name)
                 | messages.WriteStdin(name=name)
                 | messages.GetExecSocket(name=name)
             ):
@@ -419,7 +420,7 @@ class GrantManager:
             funds_uj = min(funds_uj, max(1, self._ledger.balance(account)))
             process = replace(process, has_default_funds=True)
         env = dict(process.env)
-        if process.is_tenant:
+        if process.is_tenant or process.sandbox:
             env = tenant_environment(grant, process)
         elif process.command:
             env = self._environment(env, text)

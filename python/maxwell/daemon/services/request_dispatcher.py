@@ -29,6 +29,7 @@ from maxwell.daemon.services.remote_calls import RemoteCallManager
 from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
+from maxwell.daemon.services.sandboxes import Sandboxes
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
 from maxwell.daemon.services.vm_suspension import VmSuspender
@@ -75,6 +76,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.subsystems.user_pauses import PauseEvent
 
 SAMPLE_INTERVAL_S: Final = 1.0
 SAMPLED_PER_S_MAX: Final = 1_000
@@ -174,7 +176,8 @@ class RequestDispatcher:
         self._started_at = self._clock.utc_text()
         self._exited = ExitHistory(persistent, (journal.logs, journal.calls), journal.retention)
         engine.start_gate.is_enabled = True
-        engine.pauses.on_change = self._publish_event
+        engine.pauses.on_change = self._on_pause_changed
+        self._sandboxes = Sandboxes(engine, persistent, self._kill_without_restart)
         self._restarts = RestartTracker()
         engine.usage_store = self._checkpoints = Checkpoints(
             engine, persistent, channel.put, metrics.usage
@@ -226,6 +229,7 @@ class RequestDispatcher:
             checkpoints=state / CHECKPOINTS_DIR,
             logs=journal.logs,
             call_logs=journal.calls,
+            sandboxes=self._sandboxes,
             exited_names=self._exited,
             release_name=self._exited.release_name,
             publish=self._publish_event,
@@ -317,6 +321,8 @@ class RequestDispatcher:
         self._grants.poll()
         self._remote_calls.poll()
         self._submissions.poll()
+        if not self._is_shutting_down:
+            self._sandboxes.poll()
         lookups, self._awaiting_admission = self._awaiting_admission, []
         self._handle(lookups)
         if self._journal.vm_progress and not self._submissions.is_preparing_vm:
@@ -528,6 +534,9 @@ class RequestDispatcher:
                 return messages.ProcessList([self._fund(name, credits)])
             case messages.Allow():
                 return messages.ProcessList([self._allow(operation)])
+            case messages.SetTimeout(name=name):
+                self._sandboxes.set_timeout(entry := self._require_active(name), operation)
+                return messages.ProcessList([process_status(entry)])
             case messages.Rebid():
                 return self._rebid(operation)
             case messages.Lease(epoch=epoch, until_ms=until_ms):
@@ -817,9 +826,16 @@ class RequestDispatcher:
             self._engine.forget(entry)
         self._exited.trim()
 
+    def _on_pause_changed(self, change: PauseEvent, entry: ProcessEntry) -> None:
+        if change == "resumed":
+            self._sandboxes.restart_timeout(entry)
+        self._publish_event(change, entry)
+
     def _publish_event(
         self, change: api.What, entry: ProcessEntry, status: api.Process | None = None
     ) -> None:
+        if entry.exit_status is not None:
+            self._sandboxes.forget(entry)
         status = status or process_status(self._engine.refresh(entry))
         event = api.Change(change=change, process=status)
         self._channel.put(messages.ProcessChanged(event), can_wait=entry.is_local_batch_job)

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.services.sandboxes import Sandboxes
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -101,6 +102,7 @@ class SubmissionManager:
         checkpoints: the directory of VM checkpoints.
         logs: the processes' logs.
         call_logs: the logs of their model calls.
+        sandboxes: Sandboxes,
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
         publish: publishes a process event.
@@ -120,6 +122,7 @@ class SubmissionManager:
         checkpoints: Path,
         logs: LogWriter,
         call_logs: LogWriter,
+        sandboxes: Sandboxes,
         exited_names: Container[str],
         release_name: Callable[[str], None],
         publish: Callable[[What, ProcessEntry], None],
@@ -135,6 +138,7 @@ class SubmissionManager:
         self._checkpoints = checkpoints
         self._logs = logs
         self._call_logs = call_logs
+        self._sandboxes = sandboxes
         self._exited_names = exited_names
         self._release_name = release_name
         self._publish = publish
@@ -248,7 +252,7 @@ class SubmissionManager:
             if self._engine.gpus is not None and not (operation.cluster_job or operation.epoch):
                 self._engine.gpus.check(process)
             self._payers.accounts.check_funds(process, operation.accounts)
-            processes.append(replace(process, name=name))
+            processes.append(replace(self._sandboxes.with_model_access(process), name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
             raise ConfigError(
                 f"too many processes: {len(active.current):,} are active (maximum "
@@ -413,6 +417,7 @@ class SubmissionManager:
                 entry.vm.checkpoint = Path(pending.request.checkpoint)
             if pending.previous_number is not None:
                 self._adopt_recovered(entry, pending.previous_number)
+            self._sandboxes.add(entry)
             self._save(entry)
             if pending.request.attach:
                 self._open_input(entry)

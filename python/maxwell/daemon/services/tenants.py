@@ -93,12 +93,8 @@ def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
     Raises:
         ConfigError: MX1009 if the process sets `spend_max` but cannot call models.
     """
-    from maxwell.gateway import tariff_file
-    from maxwell.gateway.environment import is_set_up, with_providers
-
-    if grant.blocks[0].cost_microusd is not None and is_set_up(os.environ):
-        tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(os.environ))}
-        return with_providers(tariff, os.environ)
+    if grant.blocks[0].cost_microusd is not None and (providers := provider_environment()):
+        return providers
     if process.spend_max_microusd is not None:
         raise ConfigError(
             "spend_max: this grant cannot pay for model calls",
@@ -107,6 +103,17 @@ def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
             "grant with `maxwell grant new --spend-max`",
         )
     return {}
+
+
+def provider_environment() -> dict[str, str]:
+    """Returns the node's provider settings, and none of its other variables."""
+    from maxwell.gateway import tariff_file
+    from maxwell.gateway.environment import is_set_up, with_providers
+
+    if not is_set_up(os.environ):
+        return {}
+    tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(os.environ))}
+    return with_providers(tariff, os.environ)
 
 
 def _copies(process: ProcessConfig) -> int:

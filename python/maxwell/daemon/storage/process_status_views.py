@@ -15,7 +15,7 @@ from maxwell.api.abridged_text import (
     abridge,
     abridge_arguments,
 )
-from maxwell.api.models import Process, PublishedPort
+from maxwell.api.models import Process, PublishedPort, Sandbox
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
@@ -26,6 +26,7 @@ from maxwell.units import PPM, format_bytes
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
+    from maxwell.config.schema import SandboxConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.process_state import ProcessEntry
 
@@ -124,6 +125,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         status = replace(status, gpu=entry.gpu.bill)
     if entry.ports:
         status = replace(status, ports=tuple(PublishedPort(*one) for one in entry.ports.items()))
+    if config.sandbox and not (entry.exit_status or entry.kill_status or entry.is_stopping):
+        status = replace(status, sandbox=_sandbox_status(config, config.sandbox))
     if (vm := entry.vm) is not None:
         status = replace(status, image=vm.image, vm_backend=vm.backend)
         if entry.exit_status is None:
@@ -138,6 +141,18 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         energy_uj=status.energy_uj + earlier.energy_uj,
         results=status.results + earlier.results,
         bits_q32=status.bits_q32 + earlier.bits_q32,
+    )
+
+
+def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
+    return Sandbox(
+        labels=sandbox.labels,
+        expires_unix_ms=int(sandbox.expires_s * 1_000),
+        on_timeout=sandbox.on_timeout,
+        cores=config.cores,
+        memory_max_bytes=config.memory_max_bytes,
+        disk_max_bytes=config.disk_max_bytes,
+        allow_hosts=config.allow_hosts,
     )
 
 

@@ -23,7 +23,8 @@ PINNED_WARNING: Final = "the VM cannot move to another node: "
 def is_plain_vm(submission: Submission) -> bool:
     """Returns whether a submission is a single VM or a batch of VMs without `--carry`."""
     process = submission.process or {}
-    return requests_vm(process) and "command" in process and not submission.carry
+    is_vm = requests_vm(process) and "command" in process
+    return is_vm and not submission.carry and submission.sandbox is None
 
 
 def pin_reason(submission: Submission, config: ProcessConfig) -> str:

@@ -88,6 +88,8 @@ class VmResults:
 
     def _has_unsaved_files(self, status: ExitStatus) -> bool:
         monitor = self.monitor
+        if self._entry.config.sandbox is not None:
+            return False
         if monitor is not None and monitor.has_run:
             return monitor.has_unsaved_files
         # A lost job has already failed, and another node may still restore its checkpoint.
