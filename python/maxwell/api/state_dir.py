@@ -37,6 +37,7 @@ LOGS_DIR: Final = "logs"
 DATABASE_FILE: Final = "node.db"
 FENCE_FILE: Final = "node.fence"
 RESERVE_FILE: Final = "node.reserve"
+E2B_ENV_FILE: Final = "e2b.env"
 CORE_POWER_FILE: Final = "core-power.json"
 _KNOWN_ENTRIES: Final = {
     *(SOCKET_FILE, CONNECTION_FILE, f"{CONNECTION_FILE}.new", LOCK_FILE, LOGS_DIR, RECORDS_DIR),

@@ -9,6 +9,7 @@ import msgspec
 from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.http.account_home_lookup import HomeNodes
 from maxwell.cluster.http.accounts import AccountHandlers
+from maxwell.cluster.http.e2b_keys import PeerKeys
 from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
@@ -77,6 +78,7 @@ def join(
         operator_app=App(local, [*forwarder.home_routes, *jobs.proxied_routes]),
     )
     peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads)
+    keys = PeerKeys(member, logs.parent)
     peer_app = App(
         local,
         [
@@ -86,6 +88,7 @@ def join(
             *accounts.peer_routes,
             *proxy.peer_routes,
             *proxied.peer_routes,
+            *keys.peer_routes,
         ],
     )
     app = route_by_credential(
@@ -99,4 +102,5 @@ def join(
             ledger=lambda: ledger.run(member.client),
         ),
         forwarder.route_grant,
+        keys.open,
     )

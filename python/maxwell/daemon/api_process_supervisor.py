@@ -15,7 +15,7 @@ from urllib.parse import quote
 import msgspec
 
 from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
-from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE, ConnectionInfo
+from maxwell.api.state_dir import CLUSTER_VARIABLE, E2B_ENV_FILE, TOKEN_VARIABLE, ConnectionInfo
 from maxwell.daemon.http.bind_address import BACKLOG
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
@@ -25,9 +25,11 @@ from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, Upload
 from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
+from maxwell.errors import ConfigError
 from maxwell.util.child_process import wait_or_kill
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.directory_quota import WORK_DIRECTORIES_DIR
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -70,6 +72,7 @@ class ApiProcess:
         self._listeners = listeners if isinstance(listeners, Listeners) else Listeners(listeners)
         self._token = load_or_create_token(state.path / TOKEN_FILE)
         self._listeners.open(state.path)
+        self._write_e2b_variables()
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.bind(str(state.socket))
         # No race: clients cannot connect before `listen`.
@@ -83,12 +86,28 @@ class ApiProcess:
         self.channel: Final[RpcChannel[RpcRequest]] = RpcChannel(parent_end, RpcRequest, holds=True)
         self._start(child_end)
 
+    def _write_e2b_variables(self) -> None:
+        path = self._state.path / E2B_ENV_FILE
+        if not (url := self._listeners.e2b_url):
+            path.unlink(missing_ok=True)
+            return
+        from maxwell.daemon.e2b.keys import client_variables, issue_key
+
+        text = client_variables(url, issue_key(self._token)).encode()
+        with suppress(OSError):
+            if path.read_bytes() == text:
+                return  # A node must start on a full disk.
+        try:
+            put_file(path, text, secret=True)
+        except OSError as error:
+            raise ConfigError(f"failed to write {path}: {error.strerror}") from error
+
     def _start(self, child_end: socket.socket) -> None:
         self._started_s = self._progressed_s = self._clock.monotonic_s()
         listeners = self._listeners
         listening = [
             listener
-            for listener in (self._socket, listeners.loopback, listeners.remote)
+            for listener in (self._socket, listeners.loopback, listeners.remote, listeners.e2b)
             if listener is not None
         ]
         config = {
@@ -96,6 +115,7 @@ class ApiProcess:
             "socket": self._socket.fileno(),
             "tcp": None if listeners.loopback is None else listeners.loopback.fileno(),
             "outside": listeners.remote_config,
+            "e2b": listeners.e2b_config,
             "logs": str(self._state.logs),
             "token": str(self._state.path / TOKEN_FILE),
         }

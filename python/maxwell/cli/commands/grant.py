@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -32,7 +33,7 @@ _module_option = click.option(
 )
 
 
-@click.group(subcommand_metavar="new|narrow|show|ls|revoke ...")
+@click.group(subcommand_metavar="new|narrow|e2b|show|ls|revoke ...")
 @common_options
 def command() -> None:
     """Manage tokens that delegate an energy budget.
@@ -139,6 +140,42 @@ def narrow(
         modules=read_modules(modules),
     )
     sys.stdout.write(f"{narrowed(_resolve_token(token), terms)}\n")
+    return 0
+
+
+@command.command()
+@click.argument("token", required=False)
+@click.option(
+    "--node",
+    type=click.Path(path_type=Path),
+    envvar="MAXWELL_NODE",
+    metavar="DIR",
+    help="State directory of the node.  [default: MAXWELL_NODE, else the local node's]",
+)
+@common_options
+def e2b(*, token: str | None, node: Path | None) -> int:
+    """Print the variables with which an E2B SDK spends a grant.
+
+    Run this as the operator, on the machine of a node that was started with --e2b. The key works
+    only on that endpoint, and ends with the grant. TOKEN defaults to MAXWELL_GRANT.
+    """
+    from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
+    from maxwell.api.state_dir import E2B_ENV_FILE, default_state_dir
+    from maxwell.daemon.e2b.keys import client_variables, issue_key
+    from maxwell.grants.token import read_grant
+
+    read_grant(text := _resolve_token(token))
+    state = node or default_state_dir()
+    try:
+        url = (state / E2B_ENV_FILE).read_text().rpartition("=")[2].strip()
+    except OSError as error:
+        raise ConfigError(
+            f"failed to read {E2B_ENV_FILE} in the node's state directory: {error.strerror}",
+            hint="run this on the node's machine, after `maxwell up --e2b PORT`",
+        ) from error
+    sys.stdout.write(
+        client_variables(url, issue_key(load_or_create_token(state / TOKEN_FILE), text))
+    )
     return 0
 
 

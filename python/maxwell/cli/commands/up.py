@@ -17,6 +17,8 @@ from maxwell.cli.ui.logging_setup import start_logging
 
 if TYPE_CHECKING:
     from maxwell.config import FleetConfig, NodeConfig
+    from maxwell.daemon.e2b.settings import E2bSettings
+    from maxwell.daemon.http.bind_address import BindAddress
 
 
 @click.command(cls=Command)
@@ -80,10 +82,17 @@ if TYPE_CHECKING:
     "such as 7654 to listen on all addresses.",
 )
 @click.option(
+    "--e2b",
+    "e2b_address",
+    metavar="[HOST:]PORT",
+    help="Serve sandboxes to E2B's SDKs on this port of 127.0.0.1, or over HTTPS on HOST. The "
+    "client's variables are written to e2b.env in the state directory.",
+)
+@click.option(
     "--tls-cert",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="PEM certificate chain for --http.  [default: a self-signed certificate]",
+    help="PEM certificate chain for --http and --e2b.  [default: a self-signed certificate]",
 )
 @click.option(
     "--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Private key for --tls-cert."
@@ -92,6 +101,11 @@ if TYPE_CHECKING:
     "--allow-emulated-tenants",
     is_flag=True,
     help="Let remote grant holders run VMs under emulation, which isolates less than KVM.",
+)
+@click.option(
+    "--allow-tenant-builds",
+    is_flag=True,
+    help="Let grant holders build templates and save snapshots through --e2b.",
 )
 @click.option(
     "--tenant-memory-max",
@@ -109,7 +123,8 @@ if TYPE_CHECKING:
     "tenant_hosts",
     multiple=True,
     metavar="NAME[:PORT]",
-    help="Let remote grant holders pass this host to --allow-host.  [default: none]",
+    help="Let remote grant holders pass this host to --allow-host, and sandboxes connect to "
+    "it.  [default: none]",
 )
 @click.option(
     "--tenant-ports-max",
@@ -172,9 +187,11 @@ def command(
     port: int,
     no_page: bool,
     http_address: str | None,
+    e2b_address: str | None,
     tls_cert: Path | None,
     tls_key: Path | None,
     allow_emulated_tenants: bool,
+    allow_tenant_builds: bool,
     tenant_memory_max: str | None,
     tenant_disk_max: str | None,
     tenant_hosts: tuple[str, ...],
@@ -200,13 +217,19 @@ def command(
     Examples:
       maxwell up --power 12W
       maxwell up node.toml --http 7654
+      maxwell up --e2b 7655
       maxwell up --join nats://host:4222 --name worker-1
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget are mutually exclusive")
     from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
-    from maxwell.api.state_dir import CORE_POWER_FILE, StateDirectory, default_state_dir
+    from maxwell.api.state_dir import (
+        CORE_POWER_FILE,
+        E2B_ENV_FILE,
+        StateDirectory,
+        default_state_dir,
+    )
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.main_loop import Daemon
@@ -217,13 +240,10 @@ def command(
 
     if (tls_cert is None) != (tls_key is None):
         raise click.UsageError("--tls-cert and --tls-key must be used together")
-    if tls_cert is not None and http_address is None:
-        raise click.UsageError("--tls-cert requires --http")
-    listeners = Listeners(
-        None if no_page else port,
-        None if http_address is None else parse_bind_address(http_address),
-        None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
-    )
+    if tls_cert is not None and http_address is None and ":" not in (e2b_address or ""):
+        raise click.UsageError("--tls-cert requires --http, or --e2b with a host")
+    if allow_tenant_builds and e2b_address is None:
+        raise click.UsageError("--allow-tenant-builds requires --e2b")
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
     overrides = {
         "power": power,
@@ -238,6 +258,12 @@ def command(
         "tenant_ports_max": tenant_ports_max,
     }
     fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})
+    listeners = Listeners(
+        None if no_page else port,
+        None if http_address is None else parse_bind_address(http_address),
+        None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
+        None if e2b_address is None else _e2b(e2b_address, fleet.node, allow_tenant_builds),
+    )
     state_dir = StateDirectory(state or default_state_dir())
     try:
         is_new = not state_dir.database.exists()
@@ -253,6 +279,9 @@ def command(
                 f"maxwell: node ready: {_describe_limits(server.config)}; state directory: "
                 f"{state_dir.path}"
             )
+            if listeners.e2b_url:
+                variables = state_dir.path / E2B_ENV_FILE
+                print_note(f"maxwell: E2B endpoint: {listeners.e2b_url}; variables: {variables}")
             if is_journal():
                 return  # Keep tokens out of the systemd journal.
             if url is not None:
@@ -283,6 +312,19 @@ def command(
     finally:
         state_dir.close()
     return 0
+
+
+def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress, E2bSettings]:
+    """Returns the endpoint's address and settings, or raises `ConfigError`."""
+    from maxwell.daemon.e2b.settings import E2bSettings
+    from maxwell.daemon.http.bind_address import parse_bind_address
+
+    return parse_bind_address(text if ":" in text else f"127.0.0.1:{text}"), E2bSettings(
+        hosts=node.tenant_hosts,
+        cores_max=min(node.cells, len(os.sched_getaffinity(0))),
+        allows_tenant_ports=node.tenant_ports_max > 0,
+        allows_tenant_builds=allows_builds,
+    )
 
 
 def _cluster(url: str, name: str, state: Path) -> dict[str, str]:

@@ -18,6 +18,7 @@ from starlette.exceptions import HTTPException
 from starlette.routing import Route, Router
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from maxwell.daemon.e2b.settings import E2bSettings
 from maxwell.daemon.http.auth import TokenAuthMiddleware
 from maxwell.daemon.http.certificate import Certificate
 from maxwell.daemon.http.engine_client import EngineClient
@@ -38,7 +39,7 @@ from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
@@ -64,6 +65,15 @@ class RemoteListenerConfig(msgspec.Struct, frozen=True):
     """Whether loopback clients may use plain HTTP on this listener."""
 
 
+class E2bListenerConfig(msgspec.Struct, frozen=True):
+    """Settings of the listener for E2B's SDKs."""
+
+    listener: int
+    certificate: Certificate | None
+    """None if it listens only on loopback."""
+    settings: E2bSettings
+
+
 class ApiProcessConfig(msgspec.Struct, frozen=True):
     """File descriptors and settings that the engine passes to the API process."""
 
@@ -77,6 +87,7 @@ class ApiProcessConfig(msgspec.Struct, frozen=True):
     outside: RemoteListenerConfig | None = None
     token: str = ""
     """Path of the reloadable token file. `MAXWELL_TOKEN` holds the initial token."""
+    e2b: E2bListenerConfig | None = None
 
 
 class App:
@@ -110,6 +121,10 @@ class App:
             await _exception_response(error, scope)(scope, receive, send)
 
 
+PeerKeyOpener: TypeAlias = "Callable[[str], Awaitable[str | None]]"
+"""Returns what `maxwell.daemon.e2b.keys.open_key` does on the peer that issued an API key."""
+
+
 class ClusterService(NamedTuple):
     """The application and background task of a cluster-enabled API process."""
 
@@ -118,6 +133,7 @@ class ClusterService(NamedTuple):
     run: Coroutine[None, None, None]
     """The membership task, which must run until shutdown."""
     grant_router: GrantRouter | None = None
+    open_peer_key: PeerKeyOpener | None = None
 
 
 JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
@@ -149,6 +165,10 @@ class NodeApi:
         aliased = JobAliasMiddleware(self._app)
         return GrantAuthMiddleware(aliased, owner_only=owner_only, router=router)
 
+    @property
+    def open_peer_key(self) -> PeerKeyOpener | None:
+        return self._cluster and self._cluster.open_peer_key
+
     async def run(self) -> None:
         """Runs the background tasks until the engine has stopped."""
         async with asyncio.TaskGroup() as tasks:
@@ -177,13 +197,17 @@ class _Server(uvicorn.Server):
     """A uvicorn server that runs until the engine stops, with no periodic wake-ups."""
 
     def __init__(
-        self, app: ASGIApp, engine: EngineClient, protocol: type[asyncio.Protocol] = H11Protocol
+        self,
+        app: ASGIApp,
+        engine: EngineClient,
+        protocol: type[asyncio.Protocol] = H11Protocol,
+        websockets: type[asyncio.Protocol] | None = None,
     ) -> None:
         super().__init__(
             uvicorn.Config(
                 app,
                 http=protocol,
-                ws="none",
+                ws=websockets or "none",
                 lifespan="off",
                 interface="asgi3",
                 log_config=None,
@@ -210,8 +234,14 @@ class _Server(uvicorn.Server):
 class _RemoteServer(_Server):
     """The HTTP server for remote clients."""
 
-    def __init__(self, app: ASGIApp, engine: EngineClient, remote: RemoteListenerConfig) -> None:
-        super().__init__(app, engine, RequestTimeoutProtocol)
+    def __init__(
+        self,
+        app: ASGIApp,
+        engine: EngineClient,
+        remote: RemoteListenerConfig,
+        websockets: type[asyncio.Protocol] | None = None,
+    ) -> None:
+        super().__init__(app, engine, RequestTimeoutProtocol, websockets)
         self.config.limit_concurrency = REMOTE_CONNECTIONS_MAX
         self.config.timeout_keep_alive = REMOTE_KEEP_ALIVE_S
         self._listener = socket.socket(fileno=remote.listener)
@@ -232,6 +262,22 @@ class _RemoteServer(_Server):
             # Crash the API process; its replacement resumes listening.
             accept_task.result()
         accept_task.cancel()
+
+
+async def _serve_e2b(
+    config: E2bListenerConfig, api: NodeApi, engine: EngineClient, token: ReloadingToken
+) -> None:
+    from maxwell.daemon.e2b.app import E2bApp
+
+    app = E2bApp(config.settings, api.app(owner_only=False), token, engine.clock, api.open_peer_key)
+    preparation = asyncio.create_task(app.prepare())
+    if config.certificate is None:
+        server = _Server(app, engine, websockets=app.websocket_protocol)
+        await server.serve([socket.socket(fileno=config.listener)])
+    else:
+        remote = RemoteListenerConfig(config.listener, config.certificate, is_plain=True)
+        await _RemoteServer(app, engine, remote, app.websocket_protocol).serve([])
+    preparation.cancel()
 
 
 async def serve(
@@ -256,6 +302,8 @@ async def serve(
     if setup.outside is not None:
         auth = TokenAuthMiddleware(for_others, token, "localhost", is_plain=setup.outside.is_plain)
         servers.append(_RemoteServer(auth, engine, setup.outside).serve([]))
+    if setup.e2b is not None:
+        servers.append(_serve_e2b(setup.e2b, api, engine, token))
     async with asyncio.TaskGroup() as tasks:
         for serving in servers:
             tasks.create_task(serving)

@@ -6,14 +6,14 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.node_address import Address
-from maxwell.daemon.http.bind_address import BACKLOG, hostname, listen
+from maxwell.daemon.http.bind_address import BACKLOG, BindAddress, hostname, listen
 from maxwell.daemon.http.certificate import load_certificate, self_signed_certificate
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.daemon.http.bind_address import BindAddress
+    from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.certificate import Certificate
 
 
@@ -24,6 +24,7 @@ class Listeners:
         port: loopback port for the web UI; 0 picks a free port, and None disables it.
         bind_address: bind address for remote clients; None disables remote access.
         files: certificate and key paths; None uses a self-signed certificate.
+        e2b: the address and settings of the E2B endpoint; None disables it.
 
     Attributes:
         loopback: the plain HTTP listener on loopback.
@@ -37,7 +38,10 @@ class Listeners:
         port: int | None,
         bind_address: BindAddress | None = None,
         files: tuple[Path, Path] | None = None,
+        e2b: tuple[BindAddress, E2bSettings] | None = None,
     ) -> None:
+        self._e2b = e2b
+        self.e2b: socket.socket | None = None
         self._bind_address = bind_address
         self._files = files
         self.certificate: Certificate | None = None
@@ -57,14 +61,16 @@ class Listeners:
         Raises:
             ConfigError: MX1000 if a port is in use or the certificate is unusable.
         """
+        remote = list(filter(None, (self._bind_address, self._remote_e2b_address)))
+        if remote and self._files is not None:
+            self.certificate = load_certificate(*self._files)
+        elif remote:
+            names = {hostname(), "localhost", "127.0.0.1", "::1"}
+            names |= {address.host for address in remote if not address.is_wildcard}
+            self.certificate = self_signed_certificate(directory, sorted(names))
+        if self._e2b is not None:
+            self.e2b = listen(self._e2b[0])
         if self._bind_address is not None:
-            if self._files is None:
-                names = {hostname(), "localhost", "127.0.0.1", "::1"}
-                if not self._bind_address.is_wildcard:
-                    names.add(self._bind_address.host)
-                self.certificate = self_signed_certificate(directory, sorted(names))
-            else:
-                self.certificate = load_certificate(*self._files)
             self.remote = listen(self._bind_address)
             self._bind_address = self._bind_address._replace(port=self.remote.getsockname()[1])
         if self._port is not None and not self.allows_plain_http:
@@ -80,6 +86,31 @@ class Listeners:
             "certificate": self.certificate,
             "is_plain": self.allows_plain_http,
         }
+
+    @property
+    def _remote_e2b_address(self) -> BindAddress | None:
+        return None if self._e2b is None or self._e2b[0].host == "127.0.0.1" else self._e2b[0]
+
+    @property
+    def e2b_config(self) -> dict[str, object] | None:
+        """The E2B listener's settings, to pass to the API process."""
+        if self._e2b is None or self.e2b is None:
+            return None
+        return {
+            "listener": self.e2b.fileno(),
+            "certificate": self._remote_e2b_address and self.certificate,
+            "settings": self._e2b[1],
+        }
+
+    @property
+    def e2b_url(self) -> str:
+        """The E2B endpoint's URL; empty if it is disabled."""
+        if self.e2b is None:
+            return ""
+        port = self.e2b.getsockname()[1]
+        if (address := self._remote_e2b_address) is None:
+            return f"http://127.0.0.1:{port}"
+        return f"https://{BindAddress(hostname() if address.is_wildcard else address.host, port)}"
 
     @property
     def url(self) -> str:
@@ -100,7 +131,7 @@ class Listeners:
         )
 
     def close(self) -> None:
-        for listener in (self.loopback, self.remote):
+        for listener in (self.loopback, self.remote, self.e2b):
             if listener is not None:
                 listener.close()
 

@@ -39,7 +39,8 @@ class RequestTimeoutProtocol(H11Protocol):
         self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._abort_if_idle)
 
     def _abort_if_idle(self) -> None:
-        if self.cycle is None:  # pyright: ignore[reportUnnecessaryComparison]
+        is_upgraded = self not in self.connections
+        if self.cycle is None and not is_upgraded:  # pyright: ignore[reportUnnecessaryComparison]
             self.transport.abort()
 
 

@@ -1,0 +1,103 @@
+"""The endpoint's ASGI application, which tells control requests from those into a sandbox."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from starlette.datastructures import Headers
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Match, Route
+
+from maxwell.daemon.e2b.callers import Callers
+from maxwell.daemon.e2b.control import SandboxControl
+from maxwell.daemon.e2b.creation import SandboxFactory
+from maxwell.daemon.e2b.errors import as_e2b_error, invalid, unsupported
+from maxwell.daemon.e2b.guest_router import GuestRouter, target_of
+from maxwell.daemon.e2b.node_calls import NodeCalls
+from maxwell.daemon.e2b.template_store import TemplateStore
+from maxwell.daemon.e2b.websocket_tunnel import tunnel_protocol
+from maxwell.util.ip_classification import is_loopback
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+    from maxwell.api.auth_token import ReloadingToken
+    from maxwell.daemon.e2b.sandbox import Sandbox
+    from maxwell.daemon.e2b.settings import E2bSettings
+    from maxwell.daemon.http.app import PeerKeyOpener
+    from maxwell.util.clock import Clock
+
+
+class E2bApp:
+    """Serves E2B's protocol from the node API in `node_app`.
+
+    Attributes:
+        websocket_protocol: takes over the connections that ask for a WebSocket.
+    """
+
+    def __init__(
+        self,
+        settings: E2bSettings,
+        node_app: ASGIApp,
+        token: ReloadingToken,
+        clock: Clock,
+        ask_peers: PeerKeyOpener | None,
+    ) -> None:
+        self._callers = Callers(node_app, token, clock, ask_peers)
+        self._guests = GuestRouter(NodeCalls(node_app), settings, clock)
+        self._templates = TemplateStore()
+        control = SandboxControl(SandboxFactory(settings, clock), self._templates, settings, clock)
+        self._routes = [
+            (Route(path, handler, methods=[method]), handler)
+            for method, path, handler in control.routes
+        ]
+        self.websocket_protocol: Final = tunnel_protocol(self._route_websocket)
+
+    async def prepare(self) -> None:
+        """Does the slow work that the first requests would otherwise wait for."""
+        await self._templates.prepare()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        has_started = False
+
+        async def begin(message: Message) -> None:
+            nonlocal has_started
+            has_started = True
+            await send(message)
+
+        try:
+            _check_transport(scope)
+            response = await self._route(Request(scope, receive))
+            await response(scope, receive, begin)
+        except Exception as error:
+            if has_started:
+                raise  # Abort the connection so that the client detects the truncation.
+            await as_e2b_error(error).response()(scope, receive, send)
+
+    async def _route(self, request: Request) -> ASGIApp:
+        scope = request.scope
+        if (target := target_of(request.headers)) is not None:
+            return await self._guests.route(request, *target)
+        if scope["path"] == "/health":
+            return Response(status_code=HTTPStatus.NO_CONTENT)
+        if scope["path"] == "/files":
+            return await self._guests.route_signed(request)
+        caller = await self._callers.of(request)
+        for route, handler in self._routes:
+            match, matched = route.matches(scope)
+            if match == Match.FULL:
+                scope.update(matched)
+                return await handler(request, caller)
+        raise unsupported(f"{request.method} {scope['path'][:200]}")
+
+    async def _route_websocket(self, scope: Scope) -> tuple[Sandbox, int]:
+        _check_transport(scope)
+        return await self._guests.open_port(Headers(scope=scope))
+
+
+def _check_transport(scope: Scope) -> None:
+    client, _ = scope["client"] or ("", 0)
+    if scope["scheme"] != "https" and not is_loopback(client):
+        raise invalid("plain HTTP request sent to an HTTPS port; use an https:// URL")

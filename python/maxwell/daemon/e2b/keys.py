@@ -1,0 +1,49 @@
+"""API keys, and the variables that point an SDK at the endpoint.
+
+A key is a grant's token, or nothing for the operator, encrypted with a key that is derived from the
+node's API token. The node therefore stores no keys, a key is useless on the node API, and replacing
+the API token revokes them all.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+KEY_PATTERN: Final = re.compile(r"e2b_((?:[0-9a-f]{2}){20,16384})")
+_VERSION: Final = b"v001"
+
+
+def issue_key(node_token: str, grant: str = "") -> str:
+    """Returns the key of a grant's holder, or of the operator."""
+    return f"e2b_{_cipher(node_token).encrypt(_VERSION + grant.encode(), None).hex()}"
+
+
+def open_key(node_token: str, key: str) -> str | None:
+    """Returns the `grant` of `issue_key`, or None if this node did not issue the key.
+
+    >>> open_key("a", issue_key("a", "grant")), open_key("b", issue_key("a"))
+    ('grant', None)
+    """
+    if (match := KEY_PATTERN.fullmatch(key)) is None:
+        return None
+    try:
+        text = _cipher(node_token).decrypt(bytes.fromhex(match[1]), None)
+    except InvalidTag:
+        return None
+    return text.removeprefix(_VERSION).decode()
+
+
+def client_variables(url: str, key: str) -> str:
+    """Returns the `NAME=value` lines of a client."""
+    return f"E2B_API_KEY={key}\nE2B_API_URL={url}\nE2B_SANDBOX_URL={url}\n"
+
+
+def _cipher(node_token: str) -> AESSIV:
+    derivation = HKDF(SHA256(), 64, salt=None, info=b"maxwell e2b keys 1")
+    return AESSIV(derivation.derive(node_token.encode()))
