@@ -253,3 +253,23 @@ async def test_call_waits_for_an_api_process_that_has_not_reached_nats_yet(world
     world.nats.start()
     assert (await world.wait(job)).exit_code == 0
     assert job.invoice_microusd == 10_000
+
+
+@simulated
+async def test_unsent_call_of_a_cut_off_home_is_refused_once_the_limit_is_spent(world):
+    a, b = await world.cluster("a", "b")
+    await set_limit(world, a, 100_000)
+    large = Call(Amount(J, 40_000), Amount(J, 40_000), duration_s=0.1)
+    async with drained(b):
+        terms = {"kind": "carried", "spend_max": "1 USD"}
+        stranded = await world.submit(a, "stranded", Script((Sleep(2), large)), **terms)
+    await asyncio.sleep(1.5)
+    world.nats.partition("a")
+    await asyncio.sleep(30)
+    agent = world.define(a, "agent", Script((CENT,) * 8), **AGENT)
+    agent.options["account"] = "default@a"
+    await world.wait(await world.send(agent, via=b), via=b)
+    world.nats.heal("a")
+    await asyncio.sleep(10)
+    await world.wait(stranded)
+    assert await spent_today(a) == {"default": 80_000}

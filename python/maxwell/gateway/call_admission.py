@@ -221,6 +221,14 @@ class CallAdmission:
             *(n if self._draws_on_root(purse, dimension) else 0 for dimension, n in units)
         )
 
+    def is_overdrawn(self, number: int) -> bool:
+        """Returns whether a reserved call draws on a shared dollar limit that is now exceeded."""
+        call = self.in_flight.get(number)
+        if call is None or not self.from_payer(call.purse, call.funds.amount).cost_microusd:
+            return False
+        members = (one for one in self._owner.shared_limits if one.limit.dimension == COST)
+        return any((room := member.room()) is not None and room.free < 0 for member in members)
+
     def set_external(self, held: Amount, count: int) -> None:
         """Replaces the totals of the job's calls that are in flight on another node."""
         change, self._external = held - self._external[0], (held, count)

@@ -130,8 +130,8 @@ class Gateway:
         self._socket_directory: Path | None = None
         self._close_by: float | None = None
         self.calls: Final = CallAdmission(self._purses, self._owner, process.clock)
-        self._uncommitted: dict[int, Granted] = {}
-        """Reservation replies that are delayed until the reservations are durably stored."""
+        self._uncommitted: dict[int, tuple[Reserve | Extend, Granted]] = {}
+        """The requests whose replies are delayed until their reservations are durably stored."""
         self._bill = Bill()
         self._last_purse_id = 0
         self.number = NO_JOB
@@ -407,7 +407,7 @@ class Gateway:
         else:
             total = held.funds.amount
             self._record_step(CallStep("reserved", number, held.number, held.call, total))
-            self._uncommitted[request.id] = Granted(request.id, added, left)
+            self._uncommitted[request.id] = request, Granted(request.id, added, left)
 
     def _refuse(
         self,
@@ -455,10 +455,19 @@ class Gateway:
         """Answers the requests that need not wait, once earlier reservations are committed."""
         if self._unapproved and self.calls.approvals is not None:
             self._create_approved_sub_budgets(self.calls.approvals)
+        self._requeue_overdrawn()
         if self._release_committed() and self.calls.waiting:
             self._decide()
         for request, _, left, delay_ns, clearance in self.calls.take_overdue():
             self._send(Granted(request.id, None, left, delay_ns=delay_ns, clearance=clearance))
+
+    def _requeue_overdrawn(self) -> None:
+        """Takes back the unsent calls whose limit has been lowered, or spent on another node."""
+        for request, _ in list(self._uncommitted.values()):
+            if isinstance(request, Reserve) and self.calls.is_overdrawn(request.id):
+                del self._uncommitted[request.id]
+                self._settle(request.id, msgspec.structs.replace(request.call, failed=True))
+                self.calls.add(request)
 
     def _resume(self, request: Reserve) -> None:
         """Decides at once, because the next turn depends on whether this call starts."""
@@ -474,7 +483,7 @@ class Gateway:
                 self._record_step(
                     CallStep("reserved", request.id, request.purse, request.call, amount)
                 )
-                self._uncommitted[request.id] = reply
+                self._uncommitted[request.id] = request, reply
             elif request.mode != "final":
                 self._send(reply)
             else:
@@ -484,7 +493,7 @@ class Gateway:
     def _release_committed(self) -> bool:
         """Sends the replies for persisted reservations; returns whether all have been sent."""
         if self._uncommitted and self._owner.is_committed():
-            for granted in self._uncommitted.values():
+            for _, granted in self._uncommitted.values():
                 self._send(granted)
             self._uncommitted.clear()
         return not self._uncommitted
