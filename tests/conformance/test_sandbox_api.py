@@ -179,8 +179,12 @@ def test_files(box):
     watcher.stop()
     with pytest.raises(FileNotFoundException):
         box.files.read("../../../" + __file__)
-    with refused("denied"):
-        box.files.write("/etc/passwd", "")
+    box.files.write("/workspace/new", "")
+    assert [box.files.get_info(path).owner for path in ("/workspace", "/workspace/new")] == [
+        "user"
+    ] * 2
+    with refused("unknown user", AuthenticationException):
+        box.files.list("/", user="stranger")
 
 
 def test_signed_urls_and_tokens(box, options):

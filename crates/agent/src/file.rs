@@ -19,15 +19,29 @@ use std::path::{Component, Path, PathBuf};
 use nix::errno::Errno;
 
 use self::entry::Describer;
+use crate::accounts::{Account, Table};
 use crate::archive::{BUFFER_BYTES, at, if_exists, raw_stdout, special_file};
 
 const ENTRIES_MAX: usize = 100_000;
 
-/// Runs `file ACTION PATH [ARGUMENT...]`.
+/// Runs `file [owner USER] ACTION PATH [ARGUMENT...]`.
 pub(crate) fn run(args: &[OsString]) -> io::Result<()> {
+    match args {
+        [word, owner, rest @ ..] if word == "owner" => {
+            let account =
+                Account::find(&owner.to_string_lossy(), &Table::users(), &Table::groups());
+            let account = account.ok_or(io::Error::new(ErrorKind::InvalidInput, "unknown user"))?;
+            sys::create_files_as(account.user.uid, account.user.gid)?;
+            act(rest, account.home.as_ref())
+        }
+        _ => act(args, env::var_os("HOME").unwrap_or_else(|| "/".into()).as_ref()),
+    }
+}
+
+fn act(args: &[OsString], home: &Path) -> io::Result<()> {
     let usage = || io::Error::other("usage: file ACTION PATH [ARGUMENT...]");
     let [action, name, rest @ ..] = args else { return Err(usage()) };
-    let (mut path, describer) = (absolute(name)?, Describer::new());
+    let (mut path, describer) = (absolute(name, home)?, Describer::new());
     let mut output = BufWriter::with_capacity(BUFFER_BYTES, raw_stdout()?);
     match (action.to_str().ok_or_else(usage)?, rest) {
         ("stat", []) => {}
@@ -47,7 +61,7 @@ pub(crate) fn run(args: &[OsString]) -> io::Result<()> {
         }
         ("mkdir", []) => tree::make_directory(&path).map_err(at(&path))?,
         ("move", [destination]) => {
-            let source = std::mem::replace(&mut path, absolute(destination)?);
+            let source = std::mem::replace(&mut path, absolute(destination, home)?);
             tree::relocate(&source, &path)?;
         }
         ("remove", []) => return tree::remove(&path).map_err(at(&path)),
@@ -63,9 +77,9 @@ pub(crate) fn run(args: &[OsString]) -> io::Result<()> {
 }
 
 /// Expands `~`, and removes `.` and `..`. Only a symlink before `..` is resolved.
-fn absolute(name: &OsStr) -> io::Result<PathBuf> {
+fn absolute(name: &OsStr, home: &Path) -> io::Result<PathBuf> {
     let path = match Path::new(name).strip_prefix("~") {
-        Ok(rest) => Path::new(&env::var_os("HOME").unwrap_or_else(|| "/".into())).join(rest),
+        Ok(rest) => home.join(rest),
         Err(_) => name.into(),
     };
     let mut clean = PathBuf::new();

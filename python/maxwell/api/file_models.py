@@ -43,6 +43,8 @@ class FileAction(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """The new path, for `move`."""
     user: str = ""
     """The user whose permissions apply, and at whose home `~` starts."""
+    owner: str = ""
+    """Instead of `user`: act as root, but create entries for this user, and use its home."""
 
 
 class FileEvent(msgspec.Struct, kw_only=True, omit_defaults=True, frozen=True):

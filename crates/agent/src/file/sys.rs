@@ -1,4 +1,4 @@
-//! Extended attributes, which have no safe wrapper.
+//! The system calls of the `file` role that have no safe wrapper.
 
 #![allow(unsafe_code)]
 
@@ -10,6 +10,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use nix::errno::Errno;
+
+/// Makes this process create files for another user, and keeps its own permissions.
+pub(super) fn create_files_as(uid: u32, gid: u32) -> io::Result<()> {
+    const SECBIT_NO_SETUID_FIXUP: libc::c_ulong = 1 << 2;
+    // SAFETY: these calls take only integers.
+    unsafe {
+        Errno::result(libc::prctl(libc::PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP))?;
+        libc::setfsgid(gid);
+        libc::setfsuid(uid);
+    }
+    Ok(())
+}
 
 /// Returns the readable `user.*` attributes of a path, without following a symlink.
 pub(super) fn user_attributes(path: &Path) -> Vec<(CString, Vec<u8>)> {

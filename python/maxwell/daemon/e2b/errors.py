@@ -65,7 +65,7 @@ def unsupported(feature: str, advice: str = "") -> E2bError:
 
 def from_node(error: Error, status: int) -> E2bError:
     """Converts an error of the node API."""
-    if error.code == "MX1001" and error.message.startswith("unknown user"):
+    if error.message.startswith("unknown user") or error.message.endswith(": unknown user"):
         status = HTTPStatus.UNAUTHORIZED
     message = f"{error.message}; {error.hint}" if error.hint else error.message
     return E2bError(status, f"{message} [{error.code}]", error.code)

@@ -53,7 +53,7 @@ async def download(call: Call) -> Response:
     sandbox = call.sandbox
     query = {
         "path": guest_path(sandbox, call.request.query_params.get("path", "")),
-        "user": call.user,
+        "owner": call.user,
     }
     content = await sandbox.node.open("GET", f"{sandbox.path}/files/data", query=query)
 
@@ -99,7 +99,7 @@ def _begin(call: Call, path: str) -> InternalRequest:
     }
     query = {
         "path": guest_path(call.sandbox, path),
-        "user": call.user,
+        "owner": call.user,
         "attributes": encode(attributes).decode(),
         "attribute_prefix": METADATA_PREFIX,
     }

@@ -1,4 +1,7 @@
-"""Serves the methods of E2B's filesystem service that read or change directory entries."""
+"""Serves the methods of E2B's filesystem service that read or change directory entries.
+
+As in E2B, file operations have root's permissions. Their user owns what they create.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ def metadata_of(entry: FileEntry) -> dict[str, str]:
 
 async def _entries(call: Call, path: str, depth: int) -> list[dict[str, object]]:
     sandbox = call.sandbox
-    query = {"path": guest_path(sandbox, path), "depth": depth, "user": call.user}
+    query = {"path": guest_path(sandbox, path), "depth": depth, "owner": call.user}
     found = await sandbox.node.ask(list[FileEntry], "GET", f"{sandbox.path}/files", query=query)
     return list(map(entry_info, found))
 
@@ -74,7 +77,7 @@ async def _apply(
         action=action,
         path=guest_path(sandbox, path),
         destination=destination and guest_path(sandbox, destination),
-        user=call.user,
+        owner=call.user,
     )
     found = await sandbox.node.ask(list[FileEntry], "POST", f"{sandbox.path}/files", body)
     return {"entry": entry_info(found[0])} if found else {}

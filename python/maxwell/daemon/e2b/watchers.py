@@ -110,7 +110,7 @@ async def _open(call: Call, body: _Watch) -> JsonLines[FileEvent]:
     sandbox = call.sandbox
     query = {
         "path": guest_path(sandbox, body.path),
-        "user": call.user,
+        "owner": call.user,
         "recursive": int(body.recursive),
         "entries": int(body.include_entry),
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -39,6 +39,11 @@ _EVENT_BYTES_MAX: Final = 1 << 20
 _NAMESPACE: Final = "user."
 
 
+class _Actor(NamedTuple):
+    user: str
+    owner: str
+
+
 class FileService:
     """The handlers of the routes below a job's `/files`."""
 
@@ -47,73 +52,77 @@ class FileService:
 
     async def entries(self, request: Request) -> Response:
         """Describes a path, or lists the entries below it."""
-        query, path, user = _target(request, "files")
+        query, path, actor = _target(request, "files")
         depth = query.number("depth")
         words = ["list", path, str(depth)] if depth else ["stat", path]
         with ExitStack() as stack:
-            tool = await self._start(request, CONTROLS, words, user, stack)
+            tool = await self._start(request, CONTROLS, words, actor, stack)
             found = await tool.read_records(FileEntry)
         return tool.failure("look up a path in") if found is None else json_response(found)
 
     async def act(self, request: Request) -> Response:
         """Creates a directory, or moves or removes an entry."""
         body = await read_json_body(request, FileAction)
-        words = [body.action, _anchored(checked_path(body.path), body.user)]
+        actor = _Actor(body.user, body.owner)
+        words = [body.action, _anchored(checked_path(body.path), actor)]
         if body.action == "move":
-            words.append(_anchored(checked_path(body.destination, "destination"), body.user))
+            words.append(_anchored(checked_path(body.destination, "destination"), actor))
         elif body.destination:
             raise ConfigError("destination: only `move` takes one", code="MX1006", hint="omit it")
         with ExitStack() as stack:
-            tool = await self._start(request, CONTROLS, words, body.user, stack)
+            tool = await self._start(request, CONTROLS, words, actor, stack)
             found = await tool.read_records(FileEntry)
         return tool.failure(f"{body.action} in") if found is None else json_response(found)
 
     async def read(self, request: Request) -> Response:
         """Streams a file. A failure after its first byte aborts the response."""
-        _, path, user = _target(request, "file_data")
+        _, path, actor = _target(request, "file_data")
         with ExitStack() as stack:
-            tool = await self._start(request, TRANSFERS, ["read", path], user, stack)
+            tool = await self._start(request, TRANSFERS, ["read", path], actor, stack)
             if (first := await tool.read()) or tool.has_succeeded:
                 return tool.respond(tool.stream(first), BYTES_TYPE)
             return tool.failure("read a file in")
 
     async def write(self, request: Request) -> Response:
         """Stores the request body as a file."""
-        query, path, user = _target(request, "put_file_data")
+        query, path, actor = _target(request, "put_file_data")
         words = ["write", path, _attributes(query), query.string("attribute_prefix") or ""]
         with ExitStack() as stack:
-            tool = await self._start(request, TRANSFERS, words, user, stack)
+            tool = await self._start(request, TRANSFERS, words, actor, stack)
             found = await tool.read_records(FileEntry)
         return json_response(found[0]) if found else tool.failure("write a file in")
 
     async def watch(self, request: Request) -> Response:
         """Streams the changes in a directory, once it is being watched."""
-        query, path, user = _target(request, "file_events")
+        query, path, actor = _target(request, "file_events")
         words = ["watch", path, *filter(query.flag, ("recursive", "entries"))]
         with ExitStack() as stack:
-            tool = await self._start(request, STREAMS, words, user, stack)
+            tool = await self._start(request, STREAMS, words, actor, stack)
             if first := await tool.read():
                 return tool.respond(_event_lines(tool, first), LINES_TYPE)
             return tool.failure("watch a directory in")
 
     async def _start(
-        self, request: Request, pool: Pool, words: list[str], user: str, stack: ExitStack
+        self, request: Request, pool: Pool, words: list[str], actor: _Actor, stack: ExitStack
     ) -> AgentTool:
-        command = tool_command("file", *words, user=user)
+        if actor.user and actor.owner:
+            raise ConfigError("owner: cannot be used with user", code="MX1009")
+        owner = ("owner", actor.owner) if actor.owner else ()
+        command = tool_command("file", *owner, *words, user=actor.user)
         connection = await self._access.enter(request, "file access", pool, command, stack)
         return AgentTool(request, connection, stack)
 
 
-def _target(request: Request, route: str) -> tuple[Query, str, str]:
+def _target(request: Request, route: str) -> tuple[Query, str, _Actor]:
     """Returns a request's parameters, its path and its user."""
     query = Query(_ROUTES[route], request.query_params)
-    user = query.string("user") or ""
-    return query, _anchored(path_parameter(request), user), user
+    actor = _Actor(query.string("user") or "", query.string("owner") or "")
+    return query, _anchored(path_parameter(request), actor), actor
 
 
-def _anchored(path: str, user: str) -> str:
+def _anchored(path: str, actor: _Actor) -> str:
     """Keeps the agent from expanding `~` unless the request names a user."""
-    return f"./{path}" if path.startswith("~") and not user else path
+    return f"./{path}" if path.startswith("~") and not any(actor) else path
 
 
 def _attributes(query: Query) -> str:

@@ -69,6 +69,9 @@ _USER: Final = Parameter("user", "Act as this user of the sandbox, as in `ExecRe
 _FILE: Final = (
     Parameter("path", "Relative to the job's directory; with `user`, `~` is its home", "string"),
     _USER,
+    Parameter(
+        "owner", "Act as root, but create files for this user, and start `~` there", "string"
+    ),
 )
 
 RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
