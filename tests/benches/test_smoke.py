@@ -40,7 +40,8 @@ EXTENDED = {
 """Benchmarks whose smoke runs are too slow for `make test`."""
 MARKS = {name: [pytest.mark.extended] for name in EXTENDED}
 MARKS |= {
-    name: [pytest.mark.slow] for name in ("cluster_scale", "microvm", "node_loss", "schedulers")
+    name: [pytest.mark.slow]
+    for name in ("cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers")
 }
 BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in BENCHES]
 
@@ -55,7 +56,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
-    names += ["evaluation", "node_loss", "rate_limits", "scientist_vs_leech"]
+    names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "verifier_page", "wakeup"]
     assert [path.stem for path in BENCHES] == sorted(names)
