@@ -22,7 +22,7 @@ from simulation.steps import (
     stored_rows,
     total_given,
 )
-from simulation.world import J
+from simulation.world import J, attempted
 
 
 @simulated
@@ -112,3 +112,16 @@ async def test_batch_continues_through_a_restart_of_its_home(world):
     await a.start()
     await world.until(a.client.has_lease)
     assert (await world.wait(batch)).batch.succeeded == 4
+
+
+@simulated
+async def test_batch_that_compiles_while_the_api_restarts_runs(world):
+    (a,) = await world.cluster("a")
+    a.compile_s = 5
+    batch = world.define(a, "many", SHORT, count=3, parallel=2)
+    submission = asyncio.create_task(attempted(world.send(batch)))
+    await asyncio.sleep(1)
+    a.crash_api()
+    await submission
+    await asyncio.sleep(30)
+    assert (await world.status(batch)).batch.succeeded == 3

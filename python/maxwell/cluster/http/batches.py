@@ -91,7 +91,7 @@ class BatchSubmitter:
         self._epoch = 0
         self._polled_ms = 0
         self._underfunded = 0
-        self._needs_sync = False
+        self._needs_sync = self._is_admitting = False
         self._wakeup = asyncio.Event()
         member.job_listeners.append(self._on_row)
         member.retained_ids = self
@@ -194,7 +194,7 @@ class BatchSubmitter:
             self._polled_ms = member.now_ms()
             if not is_full:
                 await self._corrections.poll()
-            if self._batches:
+            if self._batches or self._is_admitting:
                 self._poll()
         exits, wanted = dict(self._exits), {} if is_full else self._window.take_turns()
         corrections = [] if is_full else list(self._corrections.due.values())
@@ -206,6 +206,7 @@ class BatchSubmitter:
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
         response = await self._engine.request(request, ClusterBatches)
+        self._is_admitting = response.is_admitting
         for job in exits:
             self._forget(job)
         self._corrections.forget(corrections)

@@ -169,6 +169,8 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     """The numbers of the batches that have finished or left this node."""
     provisional: list[ProvisionalJob] = []
     """All of them if the request `is_full`, and otherwise those among its `exits`."""
+    is_admitting: bool = False
+    """Whether a further batch is compiling. The request that submitted it may be gone."""
 
 
 class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):

@@ -608,7 +608,9 @@ class BatchManager:
                     self._end_job(batch, index, lost.get(name))
             self._save(batch)
 
-    def sync(self, request: batch_messages.SyncBatches) -> batch_messages.ClusterBatches:
+    def sync(
+        self, request: batch_messages.SyncBatches, *, is_admitting: bool = False
+    ) -> batch_messages.ClusterBatches:
         """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
         provisional = [one for job in request.exits if (one := self._count(job))]
         for correction in request.corrections:
@@ -636,7 +638,7 @@ class BatchManager:
             self._may_take(batch)
         changes = [state for b in list(self._unsynced.values()) if (state := self._report(b))]
         ended, self._ended = self._ended, set()
-        return batch_messages.ClusterBatches(changes, ended, provisional)
+        return batch_messages.ClusterBatches(changes, ended, provisional, is_admitting)
 
     def _count(self, job: batch_messages.BatchJobExit) -> batch_messages.ProvisionalJob | None:
         """Counts the exit of a cluster job, and returns the job if it may have to be corrected."""

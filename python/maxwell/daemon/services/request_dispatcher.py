@@ -476,7 +476,9 @@ class RequestDispatcher:
                 self.ledgers.check_can_pay(operation.processes)
                 return self._submissions.submit(number, operation)
             case batch_messages.SyncBatches():
-                return self.batches.sync(operation)
+                return self.batches.sync(
+                    operation, is_admitting=self._submissions.has_portable_batch
+                )
             case batch_messages.GetBatchRoom():
                 return self.batches.room(operation)
             case batch_messages.GetTasks(name, after, count_max):

@@ -195,6 +195,11 @@ class SubmissionManager:
         return any(row.epoch for row in self._recovered.values())
 
     @property
+    def has_portable_batch(self) -> bool:
+        """Whether a portable batch is still compiling."""
+        return any(pending.request.cluster_job for pending in self._pending.values())
+
+    @property
     def is_preparing_vm(self) -> bool:
         return any(process.vm for process in self.processes)
 
