@@ -5,7 +5,6 @@ import base64
 import signal
 import socket
 import stat
-from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 import httpx
@@ -14,6 +13,7 @@ from e2b_code_interpreter import Sandbox as Interpreter
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
+from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
 from e2b import (
     AsyncSandbox,
     AuthenticationException,
@@ -23,42 +23,21 @@ from e2b import (
     InvalidArgumentException,
     PtySize,
     Sandbox,
-    SandboxException,
     SandboxNotFoundException,
     SandboxQuery,
     SandboxState,
     TimeoutException,
 )
-from maxwell.api.models import NewGrant
 from support.package_index import package_index
 from support.program import HANG_S, await_true
 from support.provider import KEYS, serving
 
 pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
-E2B = ("--e2b", "0", "--allow-emulated-tenants")
-PATIENT = {"timeout": HANG_S}
 CALL_MODEL = (
     'curl -sf "$OPENAI_BASE_URL/chat/completions" -H "Authorization: Bearer $OPENAI_API_KEY" '
     """-d '{"model": "gpt-4o-mini", "max_tokens": 9, """
     """"messages": [{"role": "user", "content": "Hi"}]}'"""
 )
-
-
-def options_from(text):
-    variables = dict(line.split("=", 1) for line in text.splitlines())
-    options = {name.removeprefix("E2B_").lower(): value for name, value in variables.items()}
-    return options | {"request_timeout": HANG_S, "debug": False}
-
-
-def operator_of(node):
-    return options_from((node.state / "e2b.env").read_text())
-
-
-def tenant_of(node, **terms):
-    """Returns a new grant's token, and the SDK's options for it."""
-    with maxwell.connect_sync(node.state) as client:
-        token = client.make_grant(NewGrant(energy="500J", **terms)).token
-    return token, options_from(node.request("grant", "e2b", token))
 
 
 def job_of(node, sandbox):
@@ -70,12 +49,6 @@ def visit(sandbox, options, port, path="/", **headers):
     """Requests a sandbox's port by its host name, which the test's resolver may not know."""
     headers = {"host": sandbox.get_host(port), **headers}
     return httpx.get(options["api_url"] + path, headers=headers, timeout=HANG_S, trust_env=False)
-
-
-@contextmanager
-def refused(text, kind=SandboxException):
-    with pytest.raises(kind, match=text):
-        yield
 
 
 @pytest.fixture(scope="module")

@@ -10,6 +10,16 @@ use crate::user::User;
 
 const FIRST_ID: u32 = 1000;
 const NAME_BYTES_MAX: usize = 32;
+/// Sorts first, so that the image's own scripts can still extend `PATH`.
+const PROFILE: &str = "/etc/profile.d/00-maxwell-path.sh";
+const KEEP_PATH: &str = r#"# Restores the PATH that this shell was given, which /etc/profile replaces.
+if [ -n "${BASH_VERSION-}" ] && [ -r /proc/$$/environ ]; then
+    while IFS= read -r -d '' maxwell_entry; do
+        case $maxwell_entry in PATH=*) export "$maxwell_entry" ;; esac
+    done </proc/$$/environ
+    unset maxwell_entry
+fi
+"#;
 
 /// A file in the format of `/etc/passwd` or `/etc/group`.
 pub(crate) struct Table(String);
@@ -94,9 +104,22 @@ fn parse_id(text: &str) -> Option<u32> {
 }
 
 /// The `add-user` role: creates a user unless it exists, and lets it use sudo without a password.
+/// It also makes login shells keep their `PATH`.
+pub(crate) fn add_user(name: &str) -> io::Result<()> {
+    create_user(name)?;
+    // `/etc/sudoers` belongs to sudo's package, whose installation would stop at a foreign one.
+    let rule = Path::new("/etc/sudoers.d").join(format!("maxwell-{name}"));
+    fs::create_dir_all("/etc/sudoers.d")?;
+    fs::write(&rule, format!("\"{name}\" ALL=(ALL:ALL) NOPASSWD: ALL\n")).map_err(at(&rule))?;
+    fs::set_permissions(&rule, Permissions::from_mode(0o440))?;
+    fs::create_dir_all("/etc/profile.d")?;
+    fs::write(PROFILE, KEEP_PATH).map_err(at(Path::new(PROFILE)))
+}
+
+/// Creates a user and its home unless it exists.
 ///
 /// The entry in `/etc/passwd` comes last, so that another run completes an interrupted one.
-pub(crate) fn add_user(name: &str) -> io::Result<()> {
+pub(crate) fn create_user(name: &str) -> io::Result<()> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     if !starts_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
@@ -118,11 +141,7 @@ pub(crate) fn add_user(name: &str) -> io::Result<()> {
         add_line("/etc/passwd", &format!("root:x:0:0:root:/root:{shell}"), true)?;
         add_line("/etc/passwd", &format!("{name}:x:{uid}:{gid}::{home}:{shell}"), true)?;
     }
-    // `/etc/sudoers` belongs to sudo's package, whose installation would stop at a foreign one.
-    let rule = Path::new("/etc/sudoers.d").join(format!("maxwell-{name}"));
-    fs::create_dir_all("/etc/sudoers.d")?;
-    fs::write(&rule, format!("\"{name}\" ALL=(ALL:ALL) NOPASSWD: ALL\n")).map_err(at(&rule))?;
-    fs::set_permissions(&rule, Permissions::from_mode(0o440))
+    Ok(())
 }
 
 fn create_home(home: &Path, uid: u32, gid: u32) -> io::Result<()> {

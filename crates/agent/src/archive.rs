@@ -2,7 +2,7 @@
 //!
 //! It runs as the job's user inside the sandbox, so a symlink leads only where the job can go.
 
-mod pack;
+pub(crate) mod pack;
 pub(crate) mod staged;
 mod unpack;
 

@@ -3,7 +3,7 @@
 //! `maxwell.vm.files` is the host side and documents the stream format.
 
 mod changes;
-mod layers;
+pub(crate) mod layers;
 mod mounts;
 mod receive;
 mod scan;

@@ -11,6 +11,7 @@ mod accounts;
 mod agent;
 mod archive;
 mod boot;
+mod build;
 mod channel;
 mod command;
 mod disk;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         [role] if role == "files" => files::serve_standard_streams(),
         [role, rest @ ..] if role == "archive" => return finish(archive::run(rest)),
         [role, rest @ ..] if role == "file" => return finish(file::run(rest)),
+        [role, rest @ ..] if role == "build" => return finish(build::run(rest)),
         [role] if role == "commands" => return finish(exec::detached::list()),
         [role] if role == "idle" => return finish(idle::run()),
         [role, port] if role == "port" => return finish(port::run(&port.to_string_lossy())),

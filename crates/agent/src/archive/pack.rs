@@ -140,7 +140,7 @@ fn append_header(
 
 /// Stores a name verbatim. `Builder` normalises link targets, and rejects some long names that are
 /// not UTF-8.
-fn set_name(
+pub(crate) fn set_name(
     tar: &mut Builder<impl Write>,
     field: &mut [u8],
     name: &[u8],

@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use crate::disk::{BASE, DISK};
 use crate::sys;
 
-pub(super) struct Layers {
-    pub(super) base: PathBuf,
-    pub(super) upper: PathBuf,
+pub(crate) struct Layers {
+    pub(crate) base: PathBuf,
+    pub(crate) upper: PathBuf,
 }
 
 /// A directory as the command sees it, or one that the command has removed from the base.
 #[derive(Default)]
-pub(super) struct Directory {
-    pub(super) path: PathBuf,
+pub(crate) struct Directory {
+    pub(crate) path: PathBuf,
     /// Whether the base has a directory at `path`.
     is_in_base: bool,
     is_in_upper: bool,
@@ -31,21 +31,21 @@ pub(super) struct Directory {
 
 /// A name that may have changed.
 #[derive(Default)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     /// The entry that the command sees. `None` for a whiteout or any other special file.
-    pub(super) current: Option<Metadata>,
+    pub(crate) current: Option<Metadata>,
     /// The entry at the same path in the base.
-    pub(super) original: Option<Metadata>,
+    pub(crate) original: Option<Metadata>,
     /// The location of `current`, unless it is in the upper layer.
-    pub(super) source: Option<PathBuf>,
+    pub(crate) source: Option<PathBuf>,
 }
 
 impl Layers {
-    pub(super) fn new(index: u64) -> Self {
+    pub(crate) fn new(index: u64) -> Self {
         Self { base: format!("{BASE}/{index}").into(), upper: format!("{DISK}/{index}").into() }
     }
 
-    pub(super) fn root(&self, is_overlay: bool) -> io::Result<Directory> {
+    pub(crate) fn root(&self, is_overlay: bool) -> io::Result<Directory> {
         Ok(Directory {
             path: PathBuf::new(),
             is_in_base: true,
@@ -57,7 +57,7 @@ impl Layers {
     }
 
     /// Calls `visit` for each name of a directory that may have changed, in order.
-    pub(super) fn list(
+    pub(crate) fn list(
         &self,
         directory: &Directory,
         mut visit: impl FnMut(OsString, io::Result<Entry>),
@@ -97,7 +97,7 @@ impl Layers {
     }
 
     /// Returns the directory at `path`, if the entry is or was one.
-    pub(super) fn enter(
+    pub(crate) fn enter(
         &self,
         parent: &Directory,
         path: &Path,

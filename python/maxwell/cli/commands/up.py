@@ -316,6 +316,7 @@ def command(
 
 def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress, E2bSettings]:
     """Returns the endpoint's address and settings, or raises `ConfigError`."""
+    from maxwell.config.schema import tenant_disk_bytes
     from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.bind_address import parse_bind_address
 
@@ -324,6 +325,7 @@ def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress,
         cores_max=min(node.cells, len(os.sched_getaffinity(0))),
         allows_tenant_ports=node.tenant_ports_max > 0,
         allows_tenant_builds=allows_builds,
+        tenant_disk_bytes=tenant_disk_bytes(node),
     )
 
 

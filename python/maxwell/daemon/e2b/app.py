@@ -10,12 +10,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match, Route
 
+from maxwell.daemon.e2b.build_uploads import UPLOAD_PATH, BuildUploads
+from maxwell.daemon.e2b.builder import Builder
+from maxwell.daemon.e2b.builds import Builds
 from maxwell.daemon.e2b.callers import Callers
 from maxwell.daemon.e2b.control import SandboxControl
 from maxwell.daemon.e2b.creation import SandboxFactory
 from maxwell.daemon.e2b.errors import as_e2b_error, invalid, unsupported
 from maxwell.daemon.e2b.guest_router import GuestRouter, target_of
 from maxwell.daemon.e2b.node_calls import NodeCalls
+from maxwell.daemon.e2b.snapshots import SnapshotControl
+from maxwell.daemon.e2b.template_control import TemplateControl
 from maxwell.daemon.e2b.template_store import TemplateStore
 from maxwell.daemon.e2b.websocket_tunnel import tunnel_protocol
 from maxwell.util.ip_classification import is_loopback
@@ -27,6 +32,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.app import PeerKeyOpener
+    from maxwell.daemon.storage.uploads import UploadStore
     from maxwell.util.clock import Clock
 
 
@@ -44,13 +50,22 @@ class E2bApp:
         token: ReloadingToken,
         clock: Clock,
         ask_peers: PeerKeyOpener | None,
+        uploads: UploadStore,
     ) -> None:
         self._callers = Callers(node_app, token, clock, ask_peers)
         self._guests = GuestRouter(NodeCalls(node_app), settings, clock)
-        self._templates = TemplateStore()
-        control = SandboxControl(SandboxFactory(settings, clock), self._templates, settings, clock)
+        self._templates = templates = TemplateStore(settings)
+        self._uploads = BuildUploads(uploads, clock)
+        factory = SandboxFactory(settings, clock)
+        builds = Builds(Builder(factory, templates, self._uploads), clock)
+        controls = (
+            SandboxControl(factory, templates, settings, clock),
+            TemplateControl(templates, builds, self._uploads),
+            SnapshotControl(templates),
+        )
         self._routes = [
             (Route(path, handler, methods=[method]), handler)
+            for control in controls
             for method, path, handler in control.routes
         ]
         self.websocket_protocol: Final = tunnel_protocol(self._route_websocket)
@@ -84,6 +99,8 @@ class E2bApp:
             return Response(status_code=HTTPStatus.NO_CONTENT)
         if scope["path"] == "/files":
             return await self._guests.route_signed(request)
+        if (request.method, scope["path"]) == ("PUT", UPLOAD_PATH):
+            return await self._uploads.receive(request)
         caller = await self._callers.of(request)
         for route, handler in self._routes:
             match, matched = route.matches(scope)

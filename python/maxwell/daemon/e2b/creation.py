@@ -115,6 +115,7 @@ class SandboxFactory:
             token=secrets.token_hex(32),
             started_unix_ms=int(self._clock.wall_s() * 1_000),
             user=template.user,
+            image_digest=template.digest,
             workdir=template.workdir,
             metadata=body.metadata or {},
             auto_resume=bool(body.auto_resume and body.auto_resume.enabled),

@@ -35,6 +35,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     started_unix_ms: int
     user: str
     """The default user of commands and file operations."""
+    image_digest: str = ""
+    """The base of its snapshots. The image's name may have moved since."""
     workdir: str = ""
     """Their default directory; empty for the user's home."""
     metadata: dict[str, str] = {}

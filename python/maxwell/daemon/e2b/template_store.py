@@ -1,20 +1,31 @@
-"""Finds the image behind a template's name."""
+"""Finds the image behind a template's name, and decides who may change it."""
 
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 
 from maxwell.daemon.e2b.errors import E2bError
+from maxwell.daemon.e2b.template_names import DEFAULT_TAG, TemplateName
 from maxwell.errors import MaxwellError
+from maxwell.vm.images.image_file import ImageConfig, TemplateInfo
+from maxwell.vm.images.import_source import parse_source
+from maxwell.vm.images.importer import import_image
+from maxwell.vm.images.layering import require_layer_tools
+from maxwell.vm.images.names import parse_name
+from maxwell.vm.images.store import find_for_tenant, find_image, resolve_image
+from maxwell.vm.images.template_images import TemplateImages, remove_names, tags_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
+    from maxwell.daemon.e2b.callers import Caller
+    from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.vm.images.store import Image
 
 BASE: Final = "base"
@@ -22,12 +33,20 @@ INTERPRETER: Final = "code-interpreter-v1"
 DEFAULT_USER: Final = "user"
 BUILD_WAIT_S: Final = 45
 """How long a request waits for a built-in image. SDKs give up after a minute."""
+TENANT_TEMPLATES_MAX: Final = 1_000
+"""The number of a tenant's image names, of which each tag and recent build has one."""
+_BUILT_IN: Final = {BASE: "default", "default": "default", INTERPRETER: INTERPRETER}
+_E2B_IMAGES: Final = {"e2bdev/base": BASE, "e2bdev/code-interpreter": INTERPRETER}
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 
 class Template(NamedTuple):
     """What a new sandbox takes from its template."""
 
     image: str
+    digest: str
     user: str = DEFAULT_USER
     workdir: str = ""
     cores: int = 0
@@ -39,52 +58,146 @@ class Template(NamedTuple):
 class TemplateStore:
     """The templates of this node, which are its images."""
 
-    def __init__(self) -> None:
+    def __init__(self, settings: E2bSettings) -> None:
+        self._settings = settings
         self._builds: dict[str, asyncio.Task[Image]] = {}
+        self._importing = asyncio.Lock()
 
     async def prepare(self) -> None:
         """Builds the built-in images that are missing, ahead of the first request."""
+        with suppress(MaxwellError):
+            await in_background(remove_names, ())
         for name in ("default", INTERPRETER):
             with suppress(MaxwellError):  # A request tries again, and reports the error.
                 await self._built_in(name)
 
-    async def find(self, name: str, grant_id: str) -> Template:
-        """Returns a template that the operator or a grant's holder may use; raises `E2bError`."""
-        from maxwell.vm.images.store import find_image
+    def images_of(self, grant_id: str) -> TemplateImages:
+        return TemplateImages(grant_id, self._settings.tenant_disk_bytes)
 
-        del grant_id
-        image = await asyncio.to_thread(find_image, name) if name else None
-        if image is None and name in {BASE, "default", INTERPRETER}:
-            name = "default" if name == BASE else name
-            try:
-                image = await asyncio.wait_for(asyncio.shield(self._built_in(name)), BUILD_WAIT_S)
-            except TimeoutError:
-                message = f"the image {name} is being built on first use, which takes a few minutes"
-                raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
-        if image is None:
-            message = f"template {name[:200]!r} not found; `maxwell image ls` lists the templates"
-            raise E2bError(HTTPStatus.NOT_FOUND, message)
-        config = image.config
+    async def find(self, text: str, grant_id: str) -> Template:
+        """Returns a template that the operator or a grant's holder may use; raises `E2bError`."""
+        try:
+            async with asyncio.timeout(BUILD_WAIT_S):
+                image = await self.find_image(text, grant_id)
+        except TimeoutError:
+            message = f"the image {text} is being built on first use, which takes a few minutes"
+            raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
+        config, info = image.config or ImageConfig(), image.template or TemplateInfo(name="")
+        # A build may move a template's name at any time.
+        names = [name.removesuffix(":latest") for name in image.names if not image.template]
         return Template(
-            name, (config and config.user) or DEFAULT_USER, config.workdir if config else ""
+            text if text in names else next(iter(names), image.digest),
+            image.digest,
+            config.user or DEFAULT_USER,
+            config.workdir,
+            info.cores,
+            info.memory_mib,
+            info.start_command,
+            info.ready_command,
         )
 
-    def _built_in(self, name: str) -> asyncio.Task[Image]:
-        from maxwell.vm.images.store import resolve_image
+    async def find_image(self, text: str, grant_id: str) -> Image:
+        """Returns a template's image, and waits for a built-in one; raises `E2bError`."""
+        if (image := await asyncio.to_thread(lookup, text, grant_id)) is not None:
+            return image
+        if built_in := built_in_name(text):
+            return await asyncio.shield(self._built_in(built_in))
+        raise not_found(text)
 
+    async def base_image(self, reference: str, grant_id: str, log: Callable[[str], None]) -> Image:
+        """Returns the local image for a registry reference. Imports it for the operator."""
+        if "@" in reference:  # The tag may name another local image.
+            reference = re.sub(r":[^/:@]+@", "@", reference)
+        source = f"docker://{reference}"
+        name = next(iter(parse_source(source).names), "")
+        if not name:
+            raise E2bError(HTTPStatus.BAD_REQUEST, f"invalid image name {reference[:200]!r}")
+        if (image := await asyncio.to_thread(lookup, name, grant_id)) is not None:
+            return image
+        repository = name.rpartition(":")[0]
+        if built_in := _E2B_IMAGES.get(repository) or _BUILT_IN.get(repository):
+            return await self.find_image(built_in, grant_id)
+        if grant_id:
+            message = f"this node has no image {name}; its operator can run `maxwell image import`"
+            raise E2bError(HTTPStatus.NOT_FOUND, message)
+        log(f"importing {reference}")
+        async with self._importing:
+            image = await asyncio.to_thread(find_image, name)
+            return image or await in_background(import_image, source)
+
+    async def versions(self, name: TemplateName) -> dict[str, Image]:
+        """Returns the owner's own image for each image tag of a template."""
+        images = await asyncio.to_thread(self.images_of(name.grant_id).list)
+        return {tag: image for image in images for tag in tags_of(image, name.repository)}
+
+    async def require_builder(self, caller: Caller) -> None:
+        """Raises an error unless the caller may make images."""
+        if caller.grant_id and not self._settings.allows_tenant_builds:
+            raise E2bError(
+                HTTPStatus.FORBIDDEN,
+                "this node does not let grant holders make templates or snapshots; its operator "
+                "can allow it with `maxwell up --allow-tenant-builds`",
+            )
+        await caller.require_active_grant()
+        require_layer_tools()
+
+    async def require_writable(self, name: TemplateName, tags: Sequence[str]) -> None:
+        """Raises `E2bError` unless the owner may give these tags to a template."""
+        if name.id in _BUILT_IN:
+            raise E2bError(HTTPStatus.FORBIDDEN, f"the built-in template {name.id} cannot change")
+        for tag in tags:
+            image = await asyncio.to_thread(find_image, name.image_name(tag))
+            if image is not None and image.template is None:
+                message = (
+                    f"{name.image_name(tag)} is an image that this endpoint did not make; choose "
+                    "another name, or run `maxwell image rm`"
+                )
+                raise E2bError(HTTPStatus.FORBIDDEN, message)
+        if name.grant_id and tags:
+            images = await asyncio.to_thread(self.images_of(name.grant_id).list)
+            if sum(len(image.names) for image in images) + len(tags) > TENANT_TEMPLATES_MAX:
+                message = f"a grant may have {TENANT_TEMPLATES_MAX:,} tags and builds; delete some"
+                raise E2bError(HTTPStatus.FORBIDDEN, message)
+
+    def _built_in(self, name: str) -> asyncio.Task[Image]:
         if (build := self._builds.get(name)) is None or build.done():
             build = self._builds[name] = asyncio.create_task(in_background(resolve_image, name))
         return build
 
 
-async def in_background(function: Callable[[str], Image], argument: str) -> Image:
+def lookup(text: str, grant_id: str) -> Image | None:
+    """Finds a tenant's own template, or else the operator's template or image. Blocks."""
+    name = TemplateName.parse(text, grant_id)
+    references = [name.image_name(), name._replace(grant_id="").image_name()]
+    references = [*filter(parse_name, references), text, built_in_name(text)]
+    for reference in filter(None, references):
+        image = find_for_tenant(reference, grant_id) if grant_id else find_image(reference)
+        if image is not None:
+            return image
+    return None
+
+
+def built_in_name(text: str) -> str:
+    """Returns the name of the built-in image that a template stands for, or nothing."""
+    return _BUILT_IN.get(text.removesuffix(f":{DEFAULT_TAG}").removesuffix(":latest"), "")
+
+
+def not_found(text: str) -> E2bError:
+    return E2bError(
+        HTTPStatus.NOT_FOUND,
+        f"template {text[:200]!r} not found on this node; `maxwell image ls` lists the templates, "
+        "and in a cluster a template is only on the node that built it",
+    )
+
+
+async def in_background(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Runs slow work in a thread that does not delay the exit of the process."""
-    future: Future[Image] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         if future.set_running_or_notify_cancel():
             try:
-                future.set_result(function(argument))
+                future.set_result(function(*args, **kwargs))
             except Exception as error:
                 future.set_exception(error)
 

@@ -151,7 +151,7 @@ class NodeApi:
     def __init__(self, engine: EngineClient, logs: Path, join_cluster: JoinCluster | None) -> None:
         self._engine = engine
         self._history = History(engine)
-        uploads = UploadStore(logs.with_name(UPLOADS_DIR), engine.clock)
+        self.uploads = uploads = UploadStore(logs.with_name(UPLOADS_DIR), engine.clock)
         uploads.remove_partial()
         self._cluster = join_cluster and join_cluster(engine, self._history, logs, uploads)
         if self._cluster is None:
@@ -269,7 +269,8 @@ async def _serve_e2b(
 ) -> None:
     from maxwell.daemon.e2b.app import E2bApp
 
-    app = E2bApp(config.settings, api.app(owner_only=False), token, engine.clock, api.open_peer_key)
+    node_app = api.app(owner_only=False)
+    app = E2bApp(config.settings, node_app, token, engine.clock, api.open_peer_key, api.uploads)
     preparation = asyncio.create_task(app.prepare())
     if config.certificate is None:
         server = _Server(app, engine, websockets=app.websocket_protocol)

@@ -25,8 +25,10 @@ class LengthRequired(UploadError):
     status = 411
 
 
-async def receive_upload(request: Request, uploads: UploadStore, digest: str) -> int:
-    """Stores the request body as an upload and returns its size.
+async def receive_upload(
+    request: Request, uploads: UploadStore, digest: str, *, is_keyed: bool = False
+) -> int:
+    """Stores the request body as an upload and returns its size; see `UploadWriter.finish`.
 
     Raises:
         UploadError: MX2022 if it is too large, has the wrong digest or size, or storage is full.
@@ -39,7 +41,7 @@ async def receive_upload(request: Request, uploads: UploadStore, digest: str) ->
     with writer:
         async for block in _blocks(request):
             await asyncio.to_thread(writer.write, block)
-        await asyncio.to_thread(writer.finish)
+        await asyncio.to_thread(writer.finish, is_keyed=is_keyed)
     return int(length)
 
 

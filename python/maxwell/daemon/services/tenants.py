@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.config.schema import VM_BYTES_MIN, tenant_disk_bytes
 from maxwell.errors import ConfigError, VmError
-from maxwell.grants.token import grant_of
+from maxwell.grants.token import PREFIX, grant_of
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
@@ -36,6 +36,9 @@ def prepare_with_tenant_checks(
             backend = select_backend(emulate=process.emulate)
             check_tenant_vm(node, process, is_emulated=backend.is_emulated)
     try:
+        for process in processes:
+            if process.is_tenant:
+                _check_image(process)
         return prepare(processes, base)
     except VmError as error:
         if error.code in {"MX2102", "MX2103"} and any(process.is_tenant for process in processes):
@@ -114,6 +117,17 @@ def provider_environment() -> dict[str, str]:
         return {}
     tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(os.environ))}
     return with_providers(tariff, os.environ)
+
+
+def _check_image(process: ProcessConfig) -> None:
+    """Reports the image of another tenant as missing."""
+    from maxwell.vm.images.names import BUILTIN_NAMES, parse_name
+    from maxwell.vm.images.store import find_for_tenant, not_found_error
+
+    if process.image and parse_name(process.image) not in BUILTIN_NAMES:
+        grant_id = grant_of(process.account).removeprefix(PREFIX)
+        if find_for_tenant(process.image, grant_id) is None:
+            raise not_found_error(process.image)
 
 
 def _copies(process: ProcessConfig) -> int:

@@ -16,13 +16,15 @@ if TYPE_CHECKING:
 
 
 def free_grant_files(state: Path, grant_ids: Collection[str], clock: Clock) -> None:
-    """Deletes the uploads and directories of grants that have ended and have no jobs left.
+    """Deletes the uploads, directories and images of ended grants that have no jobs left.
 
     A directory stays for as long as a kept disk holds results that belong in it.
     """
+    from maxwell.vm.images.template_images import remove_tenant_images
     from maxwell.vm.kept_disks import kept_disks
 
     UploadStore(state / UPLOADS_DIR, clock).remove_grants(grant_ids)
+    remove_tenant_images(grant_ids)
     if (root := state / WORK_DIRECTORIES_DIR).exists():
         kept = {disk.owner.upload for disk in kept_disks()}
         WorkDirectories(root, clock).remove_owners(grant_ids, kept)

@@ -530,14 +530,17 @@ class UploadWriter:
         except OSError as error:
             raise _storage_error(self._directory, error) from error
 
-    def finish(self) -> None:
+    def finish(self, *, is_keyed: bool = False) -> None:
         """Verifies the upload's size and digest and stores it durably.
+
+        Args:
+            is_keyed: the digest is that of a key that the client chose, and not of the content.
 
         Raises:
             UploadError: MX2022 on a mismatch, or if the disk is full.
         """
         actual_digest = self._hash.hexdigest()
-        if self._length != self._size or actual_digest != self._digest:
+        if self._length != self._size or not (is_keyed or actual_digest == self._digest):
             raise UploadError(
                 f"upload does not match its declared size or digest: received {self._length:,} "
                 f"bytes with SHA-256 {actual_digest}",

@@ -14,17 +14,19 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.errors import VmError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from typing import BinaryIO
 
 SYMLINKS_MAX: Final = 40
 """Linux's limit for one path."""
 CONTENT_BYTES_MAX: Final = 64 << 20
 """Enough for a directory with a million entries."""
+_PART_BYTES: Final = 1 << 20
 _SUPERBLOCK_OFFSET: Final = 1024
 _SUPERBLOCK: Final = struct.Struct("<I4xIBxH24xI")
 _MAGIC: Final = 0xE0F5E1E2
 _HAS_CHECKSUM: Final = 1
-_INODE: Final = struct.Struct("<HHH2xQI4xII32x")
+_INODE: Final = struct.Struct("<HHH2xQI4xIIQ24x")
 """The extended form, which `write_erofs` forces."""
 _INODE_SLOT_BYTES: Final = 32
 _PLAIN_FORMAT, _INLINE_FORMAT = 1, 5
@@ -42,6 +44,7 @@ class Inode(NamedTuple):
     first_block: int
     uid: int
     gid: int
+    modified_unix_s: int
 
 
 class Inodes:
@@ -68,9 +71,16 @@ class Inodes:
     def content(self, inode: Inode) -> bytes:
         if inode.size_bytes > CONTENT_BYTES_MAX:
             raise self._malformed(f"a file is larger than {CONTENT_BYTES_MAX >> 20} MiB")
+        return b"".join(self.parts(inode))
+
+    def parts(self, inode: Inode) -> Iterator[bytes]:
+        """Yields the content of a file of any size."""
         tail_bytes = inode.size_bytes % self._block_bytes if inode.is_inline else 0
-        blocks = self._read(inode.first_block * self._block_bytes, inode.size_bytes - tail_bytes)
-        return blocks + self._read(inode.offset + _INODE.size, tail_bytes)
+        start = inode.first_block * self._block_bytes
+        end = start + inode.size_bytes - tail_bytes
+        for offset in range(start, end, _PART_BYTES):
+            yield self._read(offset, min(_PART_BYTES, end - offset))
+        yield self._read(inode.offset + _INODE.size, tail_bytes)
 
     def entries(self, directory: Inode) -> dict[str, int]:
         """Returns the inode number of each name, including `..`; nothing for other file types."""

@@ -39,6 +39,23 @@ class ImageConfig(msgspec.Struct, frozen=True, kw_only=True):
         return f"image settings that are not applied: {'; '.join(self.unapplied)}"
 
 
+class TemplateInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The settings of an image that the sandbox endpoint made."""
+
+    name: str
+    """The name that its client chose."""
+    grant_id: str = ""
+    """The root grant of the only tenant that may use it; empty for the operator's image."""
+    key: str = ""
+    """A digest of all inputs of its build."""
+    sandbox_id: str = ""
+    """The sandbox that it is a snapshot of."""
+    cores: int = 0
+    memory_mib: int = 0
+    start_command: str = ""
+    ready_command: str = ""
+
+
 class Metadata(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of an image's trailer."""
 
@@ -46,6 +63,7 @@ class Metadata(msgspec.Struct, frozen=True, kw_only=True):
     description: str = ""
     config: ImageConfig | None = None
     """None in images from version 0.1.0."""
+    template: TemplateInfo | msgspec.UnsetType = msgspec.UNSET
 
 
 def append_metadata(path: Path, metadata: Metadata) -> None:
@@ -59,6 +77,14 @@ def append_metadata(path: Path, metadata: Metadata) -> None:
         )
     with path.open("ab") as file:
         file.write(data + _FOOTER.pack(len(data), _MAGIC))
+
+
+def replace_metadata(path: Path, metadata: Metadata) -> None:
+    """Replaces a valid trailer."""
+    with path.open("r+b") as file:
+        end = file.seek(-_FOOTER.size, os.SEEK_END)
+        file.truncate(end - _FOOTER.unpack(file.read())[0])
+    append_metadata(path, metadata)
 
 
 def read_metadata(path: Path) -> Metadata | None:

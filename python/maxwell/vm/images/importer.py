@@ -118,23 +118,29 @@ def _convert(
             hint="build or pull it with `--platform linux/amd64`",
         )
     progress(f"unpacking {len(manifest.layers)} layer{'' if len(manifest.layers) == 1 else 's'}")
-    unpack = ["umoci", "raw", "unpack", "--rootless", "--image", "layout:image", "root"]
-    try:
-        run_tool(unpack, action, cwd=staging, environ={"TMPDIR": str(staging)})
-    except VmError:
-        # umoci 0.4 deletes its output after a write error, and may crash before it reports it.
-        size = sum(_gzip_size(_blob_path(layout, layer)) for layer in manifest.layers)
-        if size > shutil.disk_usage(staging).free:
-            raise disk_full_error(action) from None
-        raise
+    layers = [_blob_path(layout, layer) for layer in manifest.layers]
+    unpack_layout(staging, layers, action)
     progress("reading the files' owners")
-    attributes = _read_attributes([_blob_path(layout, x) for x in manifest.layers], action)
+    attributes = read_attributes(layers, action)
     remove_tree(layout)
     settings = config.config or RunConfig()
     settings.healthcheck = settings.healthcheck or original.healthcheck
     image_config = settings.image_config(attributes.describe_losses())
     pack_image(staging / "root", staging / "image", settings.environment(), image_config, progress)
     attributes.apply(staging / "image")
+
+
+def unpack_layout(staging: Path, layers: Sequence[Path], action: str) -> None:
+    """Unpacks the OCI layout `staging/layout`, which has `layers`, into `staging/root`."""
+    unpack = ["umoci", "raw", "unpack", "--rootless", "--image", "layout:image", "root"]
+    try:
+        run_tool(unpack, action, cwd=staging, environ={"TMPDIR": str(staging)})
+    except VmError:
+        # umoci 0.4 deletes its output after a write error, and may crash before it reports it.
+        size = sum(map(_gzip_size, layers))
+        if size > shutil.disk_usage(staging).free:
+            raise disk_full_error(action) from None
+        raise
 
 
 def _original_settings(name: str, staging: Path, action: str, *, is_verified: bool) -> RunConfig:
@@ -147,7 +153,7 @@ def _original_settings(name: str, staging: Path, action: str, *, is_verified: bo
     return RunConfig()
 
 
-def _read_attributes(layers: Sequence[Path], action: str) -> LayerAttributes:
+def read_attributes(layers: Sequence[Path], action: str) -> LayerAttributes:
     attributes = LayerAttributes()
     for number, layer in enumerate(layers, 1):
         try:

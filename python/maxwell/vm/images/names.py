@@ -12,6 +12,8 @@ INTERPRETER_NAME: Final = "code-interpreter-v1:latest"
 """The template that E2B's code interpreter SDK asks for by default."""
 BUILTIN_NAMES: Final = (DEFAULT_NAME, INTERPRETER_NAME)
 """The images that are built on first use."""
+BUILD_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+"""A tag that records a build of a template, and does not keep its image."""
 _NAME_LENGTH_MAX: Final = 200
 """A name is stored as a file name, which has at most 255 bytes."""
 _COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
@@ -20,6 +22,7 @@ _NAME: Final = re.compile(
     r"(?::(?P<tag>\w[\w.-]{0,127}))?",
     re.ASCII,
 )
+_TENANT_PREFIX: Final = re.compile(r"grant-[0-9a-f]{16}/")
 _DIGEST_PREFIX: Final = re.compile(r"sha256:([0-9a-f]{1,64})|([0-9a-f]{4,64})")
 
 
@@ -42,6 +45,15 @@ def require_name(text: str) -> str:
             hint="use lowercase letters, digits and `._-/`, with an optional tag, as in `agent:v2`",
         )
     return name
+
+
+def tenant_prefix(grant_id: str) -> str:
+    """Returns the start of the names of a root grant's images; empty for the operator."""
+    return grant_id and f"grant-{grant_id}/"
+
+
+def is_tenant_name(name: str) -> bool:
+    return _TENANT_PREFIX.match(name) is not None
 
 
 def parse_digest_prefix(text: str) -> str | None:

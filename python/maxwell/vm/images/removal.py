@@ -7,7 +7,7 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.file_locks import is_locked
-from maxwell.vm.images.names import parse_name
+from maxwell.vm.images.names import BUILD_ID, parse_name
 from maxwell.vm.images.staging import (
     locked,
     remove_abandoned_directories,
@@ -45,18 +45,21 @@ def remove_image(reference: str, *, force: bool = False) -> Removal:
             if image is None:
                 raise not_found_error(reference)
             name = parse_name(reference)
-            if name is not None and name in image.names and len(image.names) > 1:
+            tags = (other.rpartition(":")[2] for other in image.names if other != name)
+            is_kept = any(not (image.template and BUILD_ID.fullmatch(tag)) for tag in tags)
+            if name is not None and name in image.names and is_kept:
                 name_link(name).unlink()
                 return Removal(digest=image.digest, untagged=(name,), deleted=False)
             return _delete(image, force=force)
 
 
-def remove_untagged() -> list[Removal]:
+def remove_untagged(*, only_templates: bool = False) -> list[Removal]:
     """Deletes the images that have no name and that no VM uses."""
     with translate_os_errors("remove images"):
         remove_abandoned_directories()
         with locked("images"):
-            images = [image for image in list_images() if not image.names and not _users(image)]
+            images = [image for image in list_images() if image.template or not only_templates]
+            images = [image for image in images if not image.names and not _users(image)]
             return [_delete(image, force=False) for image in images]
 
 

@@ -16,10 +16,11 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
-from maxwell.vm.images.image_file import ImageConfig, read_metadata
+from maxwell.vm.images.image_file import ImageConfig, TemplateInfo, read_metadata
 from maxwell.vm.images.names import (
     BUILTIN_NAMES,
     DEFAULT_NAME,
+    is_tenant_name,
     parse_digest_prefix,
     parse_name,
     require_name,
@@ -54,6 +55,12 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     description: str = ""
     created_unix_s: int = 0
     config: ImageConfig | None = None
+    template: TemplateInfo | None = None
+
+    @property
+    def grant_id(self) -> str:
+        """The root grant of the tenant that made the image; otherwise empty."""
+        return self.template.grant_id if self.template else ""
 
     @property
     def hex_digest(self) -> str:
@@ -107,9 +114,23 @@ def find_image(reference: str) -> Image | None:
     return _load(matches[0]) if matches else None
 
 
+def find_for_tenant(reference: str, grant_id: str) -> Image | None:
+    """Calls `find_image`, but reveals nothing about the images of other tenants."""
+    name = parse_name(reference or DEFAULT_NAME)
+    if (name and name_link(name).exists()) or not (prefix := parse_digest_prefix(reference)):
+        found = [find_image(reference)]
+    else:
+        found = [_load(path.stem) for path in (vm_directory() / "images").glob(f"{prefix}*.erofs")]
+        # Once the tenant has deleted its image, a short prefix could select another tenant's.
+        grant_id = grant_id if len(prefix) >= SHORT_DIGEST_LENGTH else ""
+    visible = [image for image in found if image and image.grant_id in {"", grant_id}]
+    return visible[0] if len(visible) == 1 else None
+
+
 def list_images() -> list[Image]:
     """Returns all images, newest first, without verifying them."""
-    images = (_load(path.stem) for path in (vm_directory() / "images").glob("*.erofs"))
+    names = _names_by_file()
+    images = (_load(path.stem, names) for path in (vm_directory() / "images").glob("*.erofs"))
     return sorted(filter(None, images), key=lambda image: (-image.created_unix_s, image.digest))
 
 
@@ -148,12 +169,17 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
             # Running VMs hold a lock on the existing file.
             if not target.exists() or cached_digest(target) != actual:
                 staged.replace(target)
-            for name in names:
-                (staging / "link").symlink_to(f"../images/{target.name}")
-                (staging / "link").replace(name_link(name))
+            link_names(target, names, staging)
             image = _load(hex_digest)
     assert image is not None, "BUG: an image disappeared while the store was locked"
     return image
+
+
+def link_names(image: Path, names: Sequence[str], staging: Path) -> None:
+    """Points normalized names at an image's file. The caller holds the lock `images`."""
+    for name in names:
+        (staging / "link").symlink_to(f"../images/{image.name}")
+        (staging / "link").replace(name_link(name))
 
 
 def name_link(name: str) -> Path:
@@ -166,6 +192,7 @@ def not_found_error(reference: str) -> VmError:
     hint = f"`maxwell image ls` lists the images, and `maxwell image import {source}` adds one"
     if ":" not in reference:
         names = (name for image in list_images() for name in image.names)
+        names = (name for name in names if not is_tenant_name(name))
         if tagged := sorted(name for name in names if name.rpartition(":")[0] == reference):
             hint = f"a name without a tag means `:latest`; did you mean {tagged[0]}?"
     return VmError(f"no such image: {reference}", code="MX2102", hint=hint)
@@ -190,7 +217,7 @@ def _build_builtin(name: str, progress: Progress) -> Image:
         return build_image([name], progress=progress)
 
 
-def _load(hex_digest: str) -> Image | None:
+def _load(hex_digest: str, names: dict[str, list[str]] | None = None) -> Image | None:
     path = vm_directory() / "images" / f"{hex_digest}.erofs"
     try:
         status = path.stat()
@@ -202,10 +229,11 @@ def _load(hex_digest: str) -> Image | None:
         path=path,
         size_bytes=status.st_size,
         env=metadata.env if metadata else {},
-        names=_names_of(path),
+        names=tuple(sorted((names or _names_by_file()).get(path.name, ()))),
         description=metadata.description if metadata else "",
         created_unix_s=int(status.st_mtime),
         config=metadata.config if metadata else None,
+        template=(metadata and metadata.template) or None,
     )
 
 
@@ -214,11 +242,11 @@ def _link_target(link: Path) -> Path:
     return link.readlink() if link.is_symlink() else Path(os.fsdecode(link.read_bytes()))
 
 
-def _names_of(image: Path) -> tuple[str, ...]:
-    names: list[str] = []
+def _names_by_file() -> dict[str, list[str]]:
+    names: dict[str, list[str]] = {}
     with suppress(FileNotFoundError), os.scandir(vm_directory() / "names") as links:
         for link in links:
             with suppress(OSError):
-                if _link_target(Path(link)).name == image.name:
-                    names.append(link.name.replace("+", "/"))
-    return tuple(sorted(names))
+                file = _link_target(Path(link)).name
+                names.setdefault(file, []).append(link.name.replace("+", "/"))
+    return names

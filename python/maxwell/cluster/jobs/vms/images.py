@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from maxwell.cluster.jobs.peer_files import IMAGES_PATH, UNREACHABLE
 from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.config.job_rules import requests_vm
+from maxwell.daemon.http.grant_auth import is_tenant, request_grant_id
 from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.vm.images import store
 from maxwell.vm.images.names import DEFAULT_NAME
@@ -48,7 +49,10 @@ async def with_image_digest(submission: Submission) -> Submission:
     reference = process.get("image", "")
     if not requests_vm(process) or not isinstance(reference, str) or image_digest(submission):
         return submission
-    image = await asyncio.to_thread(store.find_image, reference)
+    if is_tenant():
+        image = await asyncio.to_thread(store.find_for_tenant, reference, request_grant_id())
+    else:
+        image = await asyncio.to_thread(store.find_image, reference)
     if image is not None:
         return replace(submission, process=process | {"image": image.digest})
     if reference in ("", DEFAULT_NAME):

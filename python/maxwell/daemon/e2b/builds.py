@@ -1,0 +1,124 @@
+"""Tracks the builds of this API process, with their states and logs."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections import deque
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, Literal
+
+from maxwell.daemon.e2b.bodies import timestamp
+from maxwell.daemon.e2b.errors import E2bError, as_e2b_error
+
+if TYPE_CHECKING:
+    from maxwell.daemon.e2b.build_plan import Definition
+    from maxwell.daemon.e2b.builder import Builder
+    from maxwell.daemon.e2b.callers import Caller
+    from maxwell.daemon.e2b.template_names import TemplateName
+    from maxwell.util.clock import Clock
+
+UNFINISHED_MAX: Final = 1_000
+TENANT_UNFINISHED_MAX: Final = 32
+FINISHED_MAX: Final = 256
+START_WAIT_S: Final = 3_600
+"""The time that a client has to upload a build's files and to start it."""
+LOG_BYTES_MAX: Final = 1 << 20
+_ENTRY_BYTES: Final = 200
+_TAIL_LINES: Final = 10
+
+
+class Build:
+    """One requested build.
+
+    Attributes:
+        step: the running or failed step: `base`, a number from 1, or `finalize`.
+        tail: the last lines of that step's output.
+    """
+
+    def __init__(
+        self, name: TemplateName, tags: list[str], cores: int, memory_mib: int, clock: Clock
+    ) -> None:
+        self.id: Final = str(uuid.uuid4())
+        self.name, self.tags, self.cores, self.memory_mib = name, tags, cores, memory_mib
+        self.status: Literal["waiting", "building", "ready", "error"] = "waiting"
+        self.step, self.error = "base", ""
+        self.entries: list[dict[str, str]] = []
+        self.tail = deque[str](maxlen=_TAIL_LINES)
+        self.requested_s: Final = clock.monotonic_s()
+        self._clock, self._log_bytes = clock, 0
+
+    def log(self, message: str, level: str = "info") -> None:
+        time = timestamp(int(self._clock.wall_s() * 1_000))
+        entry = {"timestamp": time, "level": level, "message": message, "step": self.step}
+        self.entries.append(entry)
+
+    def log_output(self, line: str) -> None:
+        """Logs a line from the guest, unless the log is full."""
+        self.tail.append(line)
+        if self._log_bytes < LOG_BYTES_MAX:
+            self.log(line)
+            self._log_bytes += len(line) + _ENTRY_BYTES
+            if self._log_bytes >= LOG_BYTES_MAX:
+                self.log("the log is full, so further output is omitted", "warn")
+
+    def fail(self, message: str) -> None:
+        self.status, self.error = "error", message
+        self.log(message, "error")
+
+
+class Builds:
+    """The builds that are unfinished, and the latest finished ones."""
+
+    def __init__(self, builder: Builder, clock: Clock) -> None:
+        self._builder, self._clock = builder, clock
+        self._builds: dict[str, Build] = {}
+        self._finished = deque[str]()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def request(self, name: TemplateName, tags: list[str], cores: int, memory_mib: int) -> Build:
+        """Registers a build that waits for `start`; raises `E2bError` if there are too many."""
+        oldest_s = self._clock.monotonic_s() - START_WAIT_S
+        self._builds = {
+            build.id: build
+            for build in self._builds.values()
+            if build.status != "waiting" or build.requested_s > oldest_s
+        }
+        limit = TENANT_UNFINISHED_MAX if name.grant_id else UNFINISHED_MAX
+        own = [build for build in self._builds.values() if build.name.grant_id == name.grant_id]
+        if sum(build.status in {"waiting", "building"} for build in own) >= limit:
+            raise E2bError(HTTPStatus.TOO_MANY_REQUESTS, f"{limit:,} builds are unfinished")
+        build = Build(name, tags, cores, memory_mib, self._clock)
+        self._builds[build.id] = build
+        return build
+
+    def find(self, build_id: str, grant_id: str) -> Build | None:
+        build = self._builds.get(build_id)
+        return build if build is not None and build.name.grant_id == grant_id else None
+
+    def start(self, build: Build, caller: Caller, definition: Definition) -> None:
+        """Starts a build. A repeated request has no effect."""
+        if build.status == "waiting":
+            build.status = "building"
+            task = asyncio.create_task(self._run(build, caller, definition))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def reject(self, build: Build, message: str) -> None:
+        """Ends a build whose start was refused."""
+        if build.status == "waiting":
+            build.fail(message)
+            self._retire(build)
+
+    async def _run(self, build: Build, caller: Caller, definition: Definition) -> None:
+        try:
+            await self._builder.run(build, caller, definition)
+            build.status = "ready"
+        except Exception as error:
+            build.fail(as_e2b_error(error).message)
+        self._retire(build)
+
+    def _retire(self, build: Build) -> None:
+        self._finished.append(build.id)
+        if len(self._finished) > FINISHED_MAX:
+            del self._builds[self._finished.popleft()]
