@@ -73,7 +73,7 @@ REDIRECTS: Final = {
     "operations/running": "guides/operations",
     "proof-of-inference": "design/proofs",
     "read-a-run": "guides/audit",
-    "reference/grants": "guides/grants#Token format",
+    "reference/grants": "reference/node-api#Grant tokens",
     "reference/heat": "design/heat",
     "reference/transformer-import": "reference/transformer-model#Importing a checkpoint",
     "rent-and-death": "design/economy#Rent and bankruptcy",
