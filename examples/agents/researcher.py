@@ -1,13 +1,16 @@
-"""An agent that reads documentation, learns something at each step, and finishes."""
+"""An agent that answers a question from Python's documentation: `researcher.py [QUESTION]`."""
 
 import pydoc
+import sys
 
 from agent import solve
 
 
 def read_docs(name: str) -> str:
     """Returns the documentation of a Python module."""
-    return (pydoc.locate(name).__doc__ or "")[:600]
+    module = pydoc.locate(name)
+    return (module.__doc__ or "")[:600] if module else "not found"
 
 
-print(solve("Which standard module implements a priority queue?", read_docs))
+question = " ".join(sys.argv[1:]) or "Which standard module implements a priority queue?"
+print(solve(question, read_docs))

@@ -13,9 +13,9 @@ if run deployer; then
     exit 1
 fi
 echo
-echo "Ten agents share a limit of 720 requests a minute. The urgent one bids 8, and the others bid 2."
+echo "Ten agents share a limit of 600 requests a minute. The urgent one bids 8, and the others bid 2."
 out=$(mktemp -d) || exit
 trap 'rm -rf "$out"' EXIT
-python3 "$here/scripted_provider.py" --requests-per-minute 720 \
+python3 "$here/scripted_provider.py" --requests-per-minute 600 \
     maxwell run "$here/crowd.toml" --quiet --out "$out/crowd" >/dev/null || exit
 python3 "$here/waits.py" "$out/crowd"

@@ -6,6 +6,7 @@ There is no model. The replies are fixed, the token counts are made up, and noth
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -17,7 +18,7 @@ READING_LIST = ("collections", "bisect", "sched", "heapq")
 
 
 def next_message(request: dict[str, Any]) -> dict[str, Any]:
-    """Answers, ends a shell session, reads four pages, or alternates between two tools forever."""
+    """Returns the reply that the script has for the request's tools and question."""
     tools = [tool["function"]["name"] for tool in request.get("tools", ())]
     step = len(request["messages"]) // 2
     if not tools:
@@ -25,7 +26,12 @@ def next_message(request: dict[str, Any]) -> dict[str, Any]:
     if tools == ["bash"]:
         arguments = {"command": "echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT"}
     elif tools != ["read_docs"]:
-        arguments = {"name": "web"}
+        arguments = {"name": "web"}  # Alternates between the tools forever.
+    elif named := re.search(r"the module (\w+)", request["messages"][0]["content"]):
+        page = request["messages"][-1]["content"].strip()
+        if step and page != "not found":
+            return {"role": "assistant", "content": page.partition("\n")[0]}
+        arguments = {"name": named[1]}  # Asks for a missing page forever.
     elif step < len(READING_LIST):
         arguments = {"name": READING_LIST[step]}
     else:
