@@ -15,6 +15,9 @@ DOCS = REPOSITORY / "docs"
 C_PAGE = "guides/wasm-guests.md"
 ACCEPTED_RUN_CODES = {0, 120, 124}
 """Exit codes accepted from `maxwell run`: success, bankruptcy and deadline."""
+README = REPOSITORY / "README.md"
+README_SETUP = ["make run", "make test", "source .venv/bin/activate"]
+"""The README's commands that install Maxwell. The others are its example."""
 MARK = "\x1e"
 
 
@@ -42,9 +45,21 @@ class ShellStep(NamedTuple):
         """Whether the command's result differs from the documented one."""
         if self.command.startswith("echo "):
             return self.output != self.expected_output
-        if "error: " in self.expected_output:
+        if "error: " in self.expected_output or "did not succeed" in self.expected_output:
             return self.code != 1
         return self.code not in (ACCEPTED_RUN_CODES if "maxwell run " in self.command else {0})
+
+    @property
+    def missing_lines(self) -> list[str]:
+        """The lines that the page shows and the command did not print, measurements aside."""
+        output = _mask_measurements(self.output)
+        shown = [line for line in self.expected_output.splitlines() if line != "…"]
+        return [line for line in shown if _mask_measurements(line) not in output]
+
+
+def _mask_measurements(text: str) -> str:
+    """Masks times, energies and dollars, and undoes padding and line wrapping."""
+    return re.sub(r"[\d.]+ ([µmk]?[sJ]|USD)\b", "#", " ".join(text.split()))
 
 
 def parse_steps(page: str | Path) -> list[ShellStep]:
@@ -80,7 +95,7 @@ def user_environment(binaries: Path, home: Path | None = None) -> dict[str, str]
 
 
 def run_page(
-    page: str, directory: Path, environment: Mapping[str, str], without: Collection[str] = ()
+    page: str | Path, directory: Path, environment: Mapping[str, str], without: Collection[str] = ()
 ) -> list[ShellStep]:
     """Runs a page's commands in order in one shell and returns their results."""
     steps = [step for step in parse_steps(page) if step.command not in without]
@@ -104,3 +119,11 @@ def run_page(
         step._replace(output=output, code=int(code))
         for step, output, code in zip(steps, outputs[::2], outputs[1::2], strict=False)
     ]
+
+
+def check_readme_example(directory: Path, environment: Mapping[str, str]) -> None:
+    """Runs the README's example beside `examples`, and compares its output with the page."""
+    steps = run_page(README, directory, environment, README_SETUP)
+    assert steps
+    for step in steps:
+        assert (step.code, step.missing_lines) == (0, []), (step.command, step.output)

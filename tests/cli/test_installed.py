@@ -26,7 +26,7 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import C_PAGE, C_PAGE_FILES, run_page
+from cli.shell import C_PAGE, C_PAGE_FILES, check_readme_example, run_page
 from support.program import HANG_S, await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
@@ -255,6 +255,12 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
     assert (tmp_path / "run/report.json").exists()
     assert (tmp_path / "information/report.json").exists()
+
+
+def test_installed_package_runs_the_readme_example(environment: Path, tmp_path: Path) -> None:
+    variables = shell_environment(environment, tmp_path)
+    subprocess.run(["maxwell", "examples", "examples"], cwd=tmp_path, env=variables, check=True)
+    check_readme_example(tmp_path, variables)
 
 
 def test_installed_package_runs_a_command_a_node_job_and_a_race(

@@ -5,6 +5,7 @@ Commands that take minutes run only in `make test-slow`.
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
 from collections.abc import Generator
@@ -22,17 +23,15 @@ from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
 
+TUTORIAL = "getting-started.md"
+"""The page assumes a running daemon and boots a VM. Its outputs are compared too."""
 PAGES = [
     str(page.relative_to(DOCS))
-    for page in [DOCS / "getting-started.md", *sorted(DOCS.glob("guides/*.md"))]
+    for page in [DOCS / TUTORIAL, *sorted(DOCS.glob("guides/*.md"))]
     if commands(page)
 ]
 LONG = {
     "maxwell demo": "six seconds of two cores",
-    "maxwell lab scientist-vs-leech --leeches 1": "minutes",
-    "maxwell lab heat --nodes 100 --picture heat.svg": "half a minute",
-    "maxwell lab thinker-vs-miner": "a minute",
-    "maxwell run examples/inferences.toml": "test_readme.py runs it",
 }
 """Commands skipped in the quick test, with reasons."""
 NODE_PAGE = "guides/node.md"
@@ -53,13 +52,14 @@ EXTENDED = {
     "guides/proofs.md",
     "guides/audit.md",
     "guides/heat.md",
-    "getting-started.md",
+    TUTORIAL,
 }
 """Pages whose commands are too slow for `make test`."""
 
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
 PAGE_FILES: dict[str, dict[str, str | Path]] = {
+    TUTORIAL: {"box.py": blocks(TUTORIAL, "python")[0]},
     C_PAGE: {**C_PAGE_FILES},
     "guides/agents.md": {**AGENT},
     "guides/commands.md": {**AGENT},
@@ -74,6 +74,7 @@ PAGE_FILES: dict[str, dict[str, str | Path]] = {
 
 
 OPTIONS = {
+    TUTORIAL: (),
     NODE_PAGE: ("--power", "12W"),
     REMOTE_PAGE: ("--power", "12W", "--http", "127.0.0.1:0"),
     GRANT_PAGE: ("--budget", "1MJ"),
@@ -114,6 +115,9 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
     if page == RACE_PAGE:
         del environment["MAXWELL_NODE"]
+    if page == TUTORIAL:
+        del environment["OPENAI_API_KEY"]
+        environment |= {name: os.environ[name] for name in ("MAXWELL_VM_DIR", "MAXWELL_VM_MONITOR")}
     with ExitStack() as stack:
         if page == GRANT_PAGE:
             provider = stack.enter_context(serving())
@@ -129,6 +133,10 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         if refused is not None and refused.message in step.output:
             continue  # The kernel does not support sandboxing.
         assert not step.failed, (step.command, step.code, step.output[-3_000:])
+        if page == TUTORIAL:
+            # A busy machine can be too slow to reach the rate limit.
+            missing = [line for line in step.missing_lines if "time lost" not in line]
+            assert missing == [], (step.command, step.output[-3_000:])
 
 
 @pytest.mark.parametrize(
@@ -139,7 +147,11 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         if page not in LONG_PAGES
     ],
 )
-def test_the_commands_of_a_page_work_as_typed(page: str, tmp_path: Path) -> None:
+def test_the_commands_of_a_page_work_as_typed(
+    page: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    if page == TUTORIAL:
+        request.getfixturevalue("vm_environment")
     check(page, tmp_path, LONG)
 
 

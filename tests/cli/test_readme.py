@@ -1,4 +1,4 @@
-"""Checks the README's first command against its documented output, outside Make.
+"""Checks the README's example against its documented output, outside Make.
 
 The manual's commands are run by `test_manual.py`.
 """
@@ -13,22 +13,17 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import commands, user_environment
+from cli.shell import README, README_SETUP, check_readme_example, commands, user_environment
 
 pytestmark = pytest.mark.native
 
 
-README = REPOSITORY / "README.md"
-TUTORIAL = REPOSITORY / "docs/getting-started.md"
-AGENT = "print('thinking …', flush=True)\nwhile True: pass\n"
-
-
 def test_readme_starts_with_example_and_lists_setup_commands() -> None:
-    first, *rest = commands(README)
-    assert first.startswith("maxwell run ")
-    assert rest == ["make run", "make test"]
-    first_screen = README.read_text(encoding="utf-8").splitlines()[:25]
-    assert any(line.startswith("$ make test") for line in first_screen)
+    first, _, *rest = commands(README)
+    assert " maxwell run " in first
+    assert rest == README_SETUP
+    first_screen = README.read_text(encoding="utf-8").splitlines()[:30]
+    assert f"$ {README_SETUP[-1]}" in first_screen
 
 
 def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -45,17 +40,16 @@ def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A clean directory with the virtualenv, the examples and an agent script."""
+    """A clean directory with the virtualenv and the examples."""
     if not (REPOSITORY / ".venv/bin/maxwell").exists():
         pytest.skip("no .venv in this checkout")
     for name in (".venv", "examples"):
         (tmp_path / name).symlink_to(REPOSITORY / name)
-    (tmp_path / "agent.py").write_text(AGENT, encoding="utf-8")
     return tmp_path
 
 
 def test_documented_fleet_files_load(checkout: Path) -> None:
-    typed = [*commands(README), *commands(TUTORIAL)]
+    typed = [*commands(README), *TABLE_COMMANDS]
     named = {word for command in typed for word in shlex.split(command)}
     fleets = sorted(word for word in named if word.endswith(".toml"))
     assert fleets
@@ -65,19 +59,17 @@ def test_documented_fleet_files_load(checkout: Path) -> None:
         assert result.returncode == 0, (fleet, result.stderr)
 
 
-def test_first_command_output_matches_readme(checkout: Path) -> None:
-    """The output matches the README except for measured figures."""
-    text = README.read_text(encoding="utf-8")
-    shown = text.partition("```console\n")[2].partition("```")[0].splitlines()[1:]
-    result = run_here(shlex.split(commands(README)[0]), checkout)
-    assert result.returncode == 120
-    printed = [*result.stderr.splitlines(), *result.stdout.splitlines()]
-    reason = next(line for line in shown if "stopped" in line)
-    assert mask_measurements(reason) in map(mask_measurements, printed)
-    assert "thinking …" in shown
-    assert "thinking …" in printed
+@pytest.mark.extended
+def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> None:
+    check_readme_example(checkout, user_environment(checkout / ".venv/bin"))
+    assert AUDIT in TABLE_COMMANDS
+    audit = run_here(shlex.split(AUDIT), checkout)
+    assert audit.returncode == 0, audit.stderr
+    assert "receipts of 10 processes" in audit.stdout
 
 
+AUDIT = "maxwell audit runs/crowd-1"
+"""The first law's command, which reads the example's run."""
 TABLE_COMMANDS = re.findall(r"\| `(maxwell .*)` \|$", README.read_text("utf-8"), re.MULTILINE)
 
 
@@ -86,15 +78,10 @@ def test_readme_has_a_command_for_each_law() -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("command", TABLE_COMMANDS)
+@pytest.mark.parametrize("command", [command for command in TABLE_COMMANDS if command != AUDIT])
 def test_readme_table_commands_run(checkout: Path, command: str) -> None:
     result = run_here(shlex.split(command), checkout)
     assert result.returncode == (120 if "spin.wasm" in command else 0), result.stderr
-
-
-def mask_measurements(line: str) -> str:
-    """Masks the energy too, because rent accrues until a busy machine has stopped the command."""
-    return re.sub(r"after .+?: used [\d.]+ J", "after …: used …", line)
 
 
 def test_a_checkout_keeps_its_cache_where_make_puts_it(tmp_path: Path) -> None:
