@@ -38,8 +38,9 @@ fn json_is_read_strictly() {
     }
 }
 
-/// §4.9: |acc| ≤ 2·127 + 2 = 256; at m = 2 the quotient reaches 2, at m = 4 it reaches 4 and misses the table;
-/// a multiplier of 32 bits on a wide accumulator would wrap.
+/// |acc| ≤ 2·127 + 2 = 256; at m = 2 the quotient reaches 2, at m = 4 it reaches 4 and misses the
+/// table; a multiplier of 32 bits on a wide accumulator would wrap. See "Static bound" in
+/// docs/reference/proof-model.md.
 #[test]
 fn static_bound_rejects_overflow_and_table_overrun() {
     let with = |to: &'static str| move |text: String| text.replace("\"multipliers\": [2]", to);
@@ -53,7 +54,7 @@ fn static_bound_rejects_overflow_and_table_overrun() {
     assert!(wraps.contains("2^62"), "{wraps}");
 }
 
-/// §4.12, 13: one encoding per model, and a total decoder.
+/// One encoding per model, and a total decoder.
 #[test]
 fn bytes_are_canonical() {
     let model = models::all_ops();

@@ -90,7 +90,7 @@ fn mutated(proof: &[u8], rng: &mut Rng) -> Vec<u8> {
     proof
 }
 
-/// §4.12, 20: rejects flipped, trailing and missing bytes. A slow test covers every byte.
+/// Rejects flipped, trailing and missing bytes. A slow test covers every byte.
 fn corrupted_proofs_are_rejected<E: Extension>() {
     for case in Case::both::<E>() {
         let proof = &case.proof;

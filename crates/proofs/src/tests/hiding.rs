@@ -220,7 +220,7 @@ fn every_message_is_bound<E: Extension>() {
     }
 }
 
-/// §4.19: proving fails once the header's opening budget is exhausted.
+/// Proving fails once the header's opening budget is exhausted.
 fn opening_budget_is_enforced<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);
@@ -237,7 +237,7 @@ fn opening_budget_is_enforced<E: Extension>() {
     }
 }
 
-/// §4.17: a proof is rejected under a different profile or opening budget.
+/// A proof is rejected under a different profile or opening budget.
 fn proof_is_bound_to_opening_budget<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 1);

@@ -183,7 +183,7 @@ fn profiles_round_trip_and_match_extensions() {
     }
 }
 
-/// §4.17: a proof is rejected under any other profile, even with the same weight root.
+/// A proof is rejected under any other profile, even with the same weight root.
 #[test]
 fn proof_is_bound_to_profile() {
     let model = models::mlp([5, 4, 3, 2]);

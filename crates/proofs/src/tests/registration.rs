@@ -79,8 +79,9 @@ fn invalid_headers_are_rejected() {
     assert_rejected(&|a| a.tensors[0].shape = vec![1; limits::RANK + 1]);
 }
 
-/// §4.21 (Khovratovich, Rothblum, Soukhanov): the attack needs a proved circuit that computes the hash. The layer set
-/// is five linear maps with a table each, and a model is at most 64 of them, in a row; one compression of
+/// The attack by Khovratovich, Rothblum and Soukhanov ("Fiat–Shamir attacks" in
+/// docs/design/proofs.md) needs a proved circuit that computes the hash. The layer set is five
+/// linear maps with a table each, and a model is at most 64 of them, in a row; one compression of
 /// BLAKE3 is 112 dependent 32-bit additions with exclusive-ors.
 #[test]
 fn no_operation_is_a_hash_and_depth_is_capped() {
@@ -124,7 +125,7 @@ fn no_operation_is_a_hash_and_depth_is_capped() {
     assert!(long(limits::TABLE_VALUES, 5).is_err());
 }
 
-/// §4.1, 21: the transcript absorbs the model digest before any part of the statement.
+/// The transcript absorbs the model digest before any part of the statement.
 #[test]
 fn the_digest_is_absorbed_first() {
     let (input, output) = ([3, -4], [5]);

@@ -1,5 +1,4 @@
-//! Soundness tests with a malicious prover that controls the witness and every message. Each test
-//! cites the entries it covers in the bug list (design document, §4).
+//! Soundness tests with a malicious prover that controls the witness and every message.
 
 use super::models::{self, Model};
 use super::{sample_stride, security};
@@ -94,7 +93,7 @@ fn inactive_hooks_produce_valid_proof<E: Extension>() {
         .unwrap();
 }
 
-/// §4.1, 2, 5, 6, 8, 14, 15: every element of every message is bound.
+/// Every element of every message is bound.
 fn every_message_is_bound<E: Extension>() {
     for (model, prepared) in [small::<E>(), prepared::<E>(models::all_ops())] {
         let input = model.input(1, 2);
@@ -117,7 +116,7 @@ fn every_message_is_bound<E: Extension>() {
     }
 }
 
-/// §4.6: a missing or an extra element shifts everything that follows.
+/// A missing or an extra element shifts everything that follows.
 fn wrong_message_length_is_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);
@@ -143,7 +142,7 @@ fn wrong_message_length_is_rejected<E: Extension>() {
 
 type WitnessMutation = (&'static str, fn(&mut Trace));
 
-/// §4.4, 7, 8, 9, 10, 11, 24: invalid witnesses, each made as self-consistent as possible.
+/// Invalid witnesses, each made as self-consistent as possible.
 fn false_witnesses_are_rejected<E: Extension>() {
     let cheats: [WitnessMutation; 12] = [
         ("a wrong output alone", |t| t.tensors[3][0] ^= 1),
@@ -199,7 +198,7 @@ fn move_quotient(trace: &mut Trace, op: usize, cell: usize, by: i32) {
     trace.tensors[op + 1][cell] = (old + by).clamp(-128, 127) as i16;
 }
 
-/// §4.13: proves with different weights under the unchanged commitment.
+/// Proves with different weights under the unchanged commitment.
 fn substituted_weights_are_rejected<E: Extension>() {
     let (model, mut prepared) = small::<E>();
     let input = model.input(1, 4);
@@ -221,7 +220,7 @@ fn substituted_weights_are_rejected<E: Extension>() {
     verify_tampered(&prepared, &input, 1, &mut MaliciousProver::<E>::default()).unwrap();
 }
 
-/// §4.15: roots, columns and paths.
+/// Roots, columns and paths.
 fn commitments_are_bound<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 4);
@@ -269,8 +268,8 @@ fn leak(text: &str) -> &'static str {
     Box::leak(text.to_owned().into_boxed_str())
 }
 
-/// §4.14: errors that cancel in an addition (3·5 − 5·3 = 0) or in a product are caught when the
-/// individual claims are checked.
+/// Errors that cancel in an addition (3·5 − 5·3 = 0) or in a product are caught when the individual
+/// claims are checked.
 fn cancelling_claims_are_rejected<E: Extension>() {
     let reason = "column sum mismatch";
     let cancel = |elements: &mut Vec<E>| {
@@ -293,7 +292,7 @@ fn cancelling_claims_are_rejected<E: Extension>() {
     assert_message_rejected::<E>("factors", product, models::dense(4, 4, false), reason);
 }
 
-/// §4.10: an all-zero tree is self-consistent but has 0/0 at the root and must be rejected.
+/// An all-zero tree is self-consistent but has 0/0 at the root and must be rejected.
 fn zero_denominators_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
@@ -308,7 +307,7 @@ fn zero_denominators_are_rejected<E: Extension>() {
     assert_eq!(result, Err(ProofError::Rejected("a look-up denominator is zero")));
 }
 
-/// §4.3, 10: a value looked up in another operation's table, with the use counted there.
+/// A value looked up in another operation's table, with the use counted there.
 fn cross_table_lookup_is_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     for seed in 0..20 {
@@ -333,8 +332,7 @@ fn cross_table_lookup_is_rejected<E: Extension>() {
     panic!("no input with a negative quotient");
 }
 
-/// §4.15, 16: a codeword corrupted in half its positions is rejected even if its message is
-/// correct.
+/// A codeword corrupted in half its positions is rejected even if its message is correct.
 fn rows_far_from_the_code_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);

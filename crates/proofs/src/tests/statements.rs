@@ -40,7 +40,7 @@ impl Case {
     }
 }
 
-/// §4.1, 22: context, input, output and batch are part of what is proved.
+/// Context, input, output and batch are part of what is proved.
 fn proof_is_bound_to_statement<E: Extension>() {
     let case = case::<E>(&models::mlp([5, 4, 3, 2]), 1);
     let header = case.prepared.header();
@@ -66,7 +66,7 @@ fn proof_is_bound_to_statement<E: Extension>() {
     }
 }
 
-/// §4.3, 4, 13, 17, 23: any architecture change alters the digest and invalidates the proof.
+/// Any architecture change alters the digest and invalidates the proof.
 fn proof_is_bound_to_model<E: Extension>() {
     let model = models::all_ops();
     let case = case::<E>(&model, 1);
@@ -103,7 +103,7 @@ fn proof_is_bound_to_model<E: Extension>() {
     assert!(verify(&other, &case.statement(), &case.proof.bytes).is_err());
 }
 
-/// §4.13: a square layer and its transpose have equal sizes and different commitments.
+/// A square layer and its transpose have equal sizes and different commitments.
 fn transposed_weights_change_digest<E: Extension>() {
     let mut model = models::dense(6, 6, false);
     let case = case::<E>(&model, 1);
@@ -116,7 +116,7 @@ fn transposed_weights_change_digest<E: Extension>() {
     assert!(verify(transposed.header(), &case.statement(), &case.proof.bytes).is_err());
 }
 
-/// §4.12: x and x + p are one element; only x is accepted.
+/// x and x + p are one element; only x is accepted.
 fn noncanonical_elements_are_rejected<E: Extension>() {
     let case = case::<E>(&models::dense(3, 2, false), 1);
     let proof = &case.proof.bytes;

@@ -8,8 +8,8 @@ use super::{MaliciousProver, hiding, plan, registered, small};
 use crate::extension::Extension;
 use crate::merkle::SALT;
 
-/// §4.19: two proofs of one statement share no message, salt, column or leaf. Weight columns are
-/// excluded because both proofs open the same commitment and may query the same position.
+/// Two proofs of one statement share no message, salt, column or leaf. Weight columns are excluded
+/// because both proofs open the same commitment and may query the same position.
 fn proofs_use_fresh_randomness<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 5);

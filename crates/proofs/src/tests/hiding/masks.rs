@@ -79,8 +79,8 @@ fn mask_offset_cannot_cancel_false_equation<E: Extension>() {
     assert_eq!(verify_tampered(&prepared, &input, &mut tamper), EQUATION_FAILURE);
 }
 
-/// §4.19: simulates choosing the mask after the combination weights, by changing a blinding
-/// coefficient of the combination and by changing the mask's value.
+/// Simulates choosing the mask after the combination weights, by changing a blinding coefficient of
+/// the combination and by changing the mask's value.
 fn adaptive_masks_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);

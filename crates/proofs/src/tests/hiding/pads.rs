@@ -3,7 +3,7 @@
 use super::{EQUATION_FAILURE, MaliciousProver, WITNESS_MISMATCH, plan, small, verify_tampered};
 use crate::extension::Extension;
 
-/// §4.19: corrupts pad products, the random product, the product polynomial and the sent factors.
+/// Corrupts pad products, the random product, the product polynomial and the sent factors.
 fn false_products_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 2);

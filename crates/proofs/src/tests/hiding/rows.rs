@@ -6,7 +6,7 @@ use crate::extension::Extension;
 use crate::field::F;
 use crate::hiding::test_rows;
 
-/// §4.15, 16: corrupts half the positions of data, mask, pad and weight mask rows.
+/// Corrupts half the positions of data, mask, pad and weight mask rows.
 fn rows_far_from_the_code_are_rejected<E: Extension>() {
     let (model, prepared) = small::<E>();
     let input = model.input(1, 6);
