@@ -1,1 +1,33 @@
-"""A deterministic simulation of real nodes; see "Simulation" in CONTRIBUTING.md."""
+"""A deterministic simulation of real nodes; see "Simulation" in CONTRIBUTING.md.
+
+It simulates time, NATS, storage faults and the running of jobs: a job is a script that computes,
+sleeps and calls models. VMs, GPUs, heat, rewards and the auction are not simulated.
+
+A seed decides the configuration, the jobs and the faults: crashes, also around a commit, power
+cuts, pauses, full disks, clock steps, partitions, lost and late messages, NATS outages and
+rollbacks, and the loss of a machine. Rollbacks are combined only with faults that keep the nodes'
+caches. Odd seeds use default options. CI runs seeds 1 to 100, and `make test` the first 40.
+
+`audit.py` has the invariants, which compare Maxwell's ledgers and answers with what each script
+really did. They are checked at every step. Once the faults stop, every job must end, requests must
+succeed and the records must pass `maxwell audit`.
+
+A scenario runs under the same invariants, and prints its trace if it fails:
+
+    @simulated
+    async def test_job_survives_its_node(world):
+        a, b = await world.cluster("a", "b")
+        job = await world.submit(a, "job", Script((Compute(3),)), restart="lost")
+        (await world.running(job)).node.destroy()
+        assert (await world.wait(job, via=b)).exit_code == 0
+
+A job's options are the keys of a `[[process]]` table, and its name selects its script; see
+`jobs.py`. `Node` and `world.nats` have a method for each fault, and `steps.py` has shared steps.
+The nodes share one signing key, version and memory size. A scenario ends by killing its jobs and
+waiting for all refunds, so assert a prompt refund yourself.
+
+To keep seeds reproducible, `engine`, `daemon` and `cluster` take time only from the node's `Clock`,
+which Ruff enforces, and reach the machine through `JobRuntime`, `DaemonHost` and `MemberHost`. Do
+not let the order of a set of objects decide anything. If you use a new feature of NATS, add it to
+`test_nats_contract.py`, which runs against both the simulated server and a real one.
+"""

@@ -2,6 +2,15 @@
 
 Every interface takes its options from `JOB_OPTIONS`, builds a `[[process]]` table and passes it to
 `maxwell.config.processes.read_process`. `--help` imports this module, so it must stay light.
+
+To add an option, add a row with its key, parser, flag and prerequisites, whether a grant holder may
+set it (by default, no), whether it pins a job to its node, and its row schema in a cluster. Use a
+schema above the last released one, so that older nodes skip such jobs.
+
+Then add the public types: a `ProcessConfig` field with a default, a `Terms` key and, if `run` has
+the flag, an argument of `maxwell.run`. The daemon stores `ProcessConfig`, so raise
+`DATABASE_VERSION` if it has been released. `tests/config/test_job_options.py` and
+`tests/conformance/test_options.py` name anything that is missing.
 """
 
 from __future__ import annotations

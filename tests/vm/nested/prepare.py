@@ -1,6 +1,12 @@
 """Downloads the outer guest's kernels and libbpf, so that the tests themselves need no network.
 
 usage: prepare.py [kvm] [sched_ext]     (default: both)
+
+Then `pytest -m slow tests/vm/nested` tests cgroup v2 and Firecracker inside an emulated host. The
+Firecracker tests need `MAXWELL_TEST_FIRECRACKER=PATH`.
+
+For the kernel scheduler, run `make test-scheduler-setup` and `pytest -m 'slow or extended' -s
+tests/kernel_scheduler`. The `*_checks.py` modules refuse to run outside that guest.
 """
 
 import os

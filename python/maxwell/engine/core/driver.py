@@ -2,6 +2,14 @@
 
 A driver prepares, starts, stops and cleans up one type of workload. It never charges for CPU time;
 the scheduler does. Drivers are subsystems, so they poll and report through the usual hooks.
+
+To add a driver, implement `Driver` under `engine/drivers`, extend `CAPABILITIES` and `driver_name`,
+construct it in `AuctionEngine`, and add it to `tests/engine/test_driver_contract.py`. The `vm`
+driver shows how to extend the process driver.
+
+Outside `engine/drivers`, the engine checks capabilities and calls `Driver` hooks. It looks at a
+workload's type only to choose its driver and to copy a VM's status into records, and that test
+enforces this.
 """
 
 from __future__ import annotations

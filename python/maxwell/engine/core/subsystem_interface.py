@@ -2,6 +2,9 @@
 
 A subsystem implements one feature, such as outbound requests, inference, thermal control or
 receipts. The engine calls the hooks of its subsystems in a fixed order.
+
+To add one, subclass `Subsystem` under `engine/subsystems` and construct it in `AuctionEngine`, and
+in `DirectEngine` if standalone commands need it. Add a scenario to `tests/conformance`.
 """
 
 from __future__ import annotations
