@@ -3,6 +3,10 @@
 //! The store starts with 2^62 fuel and yields after every quantum. Wasmtime invokes the hook around
 //! each host call and yield. The hook records consumed fuel, charges fuel for host calls and
 //! terminates a killed guest before it executes another instruction.
+//!
+//! Dropping a guest's future would free its memory before the cell could calculate the erasure tax.
+//! Instead, the cell resumes the guest with an error from the store's call hook. The guest unwinds
+//! without executing another instruction, and its memory stays intact.
 
 use std::future::{Future, ready};
 use std::hash::{Hash, Hasher};

@@ -1,4 +1,7 @@
 //! Loads precompiled modules that admission wrote to the run's private directory.
+//!
+//! Loading them from the cache instead would make each cell decompress its own copy, or compile it
+//! after an eviction.
 
 use std::path::Path;
 

@@ -1,4 +1,7 @@
 //! Auction state: bidder registration, bid updates and maintenance of race keys.
+//!
+//! Rates have no lower limit, because clamping them would let a winner's bid affect its own price.
+//! Virtual time has 96 bits, because 64 would make prices inaccurate among a million bidders.
 
 mod decide;
 #[cfg(test)]

@@ -9,6 +9,15 @@
 //! stay hidden.
 //!
 //! See docs/design/proofs.md for the construction and its soundness.
+//!
+//! Two alternatives were rejected.
+//!
+//! Multiplication triples for pad products would commit to about 50 % more elements, and send two
+//! per product instead of two in total.
+//!
+//! A separate Merkle tree for the weights' mask would add a path to every query, and longer witness
+//! codewords would slow the prover. The mask is therefore committed below the witness tree's
+//! leaves.
 
 use std::ops::RangeInclusive;
 

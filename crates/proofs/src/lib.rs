@@ -7,6 +7,18 @@
 //! The transformer verifier also runs in WebAssembly, where `usize` has 32 bits. Indices into
 //! committed vectors fit, but costs and counts that have not been checked against a limit need
 //! `u64`. Overflow checks do not detect bits that a cast or a left shift discards.
+//!
+//! # References
+//!
+//! - Sum-check: Goldwasser, Kalai and Rothblum (2008); Thaler (2013); Gruen (2024).
+//! - Lookups: Haböck (2022); Papini and Haböck (2023).
+//! - Commitments: Ames, Hazay, Ishai and Venkitasubramaniam (2017); Golovnev, Lee, Setty, Thaler
+//!   and Wahby (2021).
+//! - Proximity gaps: Ben-Sasson, Carmon, Ishai, Kopparty and Saraf (2020); Diamond and Posen
+//!   (2023); Diamond and Gruen (2024).
+//! - Zero knowledge: Frigo and Shelat (2024); Corrigan-Gibbs and Boneh (2017) for the product
+//!   check.
+//! - Secret vectors: Freivalds (1979); Tramèr and Boneh (2019).
 
 #![forbid(unsafe_code)]
 #![cfg_attr(target_family = "wasm", allow(unused, reason = "the prover is not compiled"))]

@@ -6,6 +6,17 @@
 //! code, or one opened to a wrong value, passes one query with probability at most (1 + ρ)/2: by the
 //! proximity gap within unique decoding (Ben-Sasson, Carmon, Ishai, Kopparty, Saraf 2020; the tensor form:
 //! Diamond, Posen 2023). Queries are drawn independently, with repetition.
+//!
+//! The published sizes of WHIR commitments, an alternative to Ligero's, rely on a refuted
+//! conjecture (ePrint 2025/2046 and 2025/2010); with unique decoding, WHIR is smaller only from
+//! about 2^20 weights. The Johnson bound would halve the queries, but add list-size terms
+//! throughout the soundness budget.
+//!
+//! WHIR is worth reconsidering once an audited or production implementation offers 100-bit hiding
+//! proofs over Goldilocks, with proven parameters and no grinding. `p3-whir` 0.8.0 is unstable, has
+//! had recent soundness fixes and is tested mainly on 31-bit fields. When hiding, it defaults to 89
+//! bits and reveals evaluations, so it would still need pads. `provekit-whir` 0.2.0 defaults to 20
+//! bits of grinding.
 
 use std::ops::RangeInclusive;
 

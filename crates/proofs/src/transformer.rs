@@ -2,6 +2,9 @@
 //!
 //! docs/reference/transformer-model.md defines the arithmetic, and
 //! docs/design/transformer-proofs.md explains the constraints.
+//!
+//! Each proof encodes the weights again. Storing the codewords would be faster, but takes 32 bytes
+//! per weight, or 4 GB for GPT-2.
 
 mod architecture;
 mod constraints;

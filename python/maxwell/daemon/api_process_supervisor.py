@@ -1,4 +1,9 @@
-"""Starts the API process with its listening sockets and restarts it if it dies."""
+"""Starts the API process with its listening sockets and restarts it if it dies.
+
+While 64 MiB of replies are unsent, the engine takes no further requests. It restarts the API
+process only if that process then reads nothing for a minute or falls 2 GiB behind, and logs why. A
+reply above 1 GiB is replaced by an error.
+"""
 
 from __future__ import annotations
 

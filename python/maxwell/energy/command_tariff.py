@@ -3,6 +3,8 @@
 With RAPL counters, each second's energy above idle is divided by the busy time of the whole host.
 The result applies to CPU time from then on, so past charges never change. Without counters, and
 during gaps in them, the energy model's constant applies.
+
+A second with less than a quarter of a core in use leaves the power unchanged.
 """
 
 from __future__ import annotations

@@ -9,11 +9,18 @@ view keeps the freshest entries of 48 nodes, up to 16 of them thermal neighbours
 
 The number of views that contain a given node varies at random (a branching process with
 immigration). Relaying causes the variation, so sending more copies directly and relaying fewer
-reduces it (see docs/design/heat.md). With 1,000 nodes at 30 % loss, the minimum was six views with
-eight-entry messages and no heartbeats, and eighteen with heartbeats.
+reduces it. With 1,000 nodes at 30 % loss, the minimum was six views with eight-entry messages and
+no heartbeats, and eighteen with heartbeats.
 
 A message is 24 + 6 · 120 = 744 bytes and a heartbeat 144: 3.1 kB/s with encryption and UDP at
 any cluster size. Memory is bounded to 48 entries, 1,024 sequence numbers and 256 bans.
+
+These alternatives were rejected:
+
+- `kinship` 0.4.0 for membership. Opens its own sockets, so it cannot be simulated; tracks every
+  member; lets any key holder claim any name.
+- Cyclon-style peer sampling. Loses a peer reference with every lost packet.
+- Adaptive heartbeats. The relay rate is too delayed and noisy a signal.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 `scientist_vs_leech` runs productive guests (scientists) and wasteful ones (leeches) under each
 scheduler and compares verified results per joule. `leech_sweep` repeats it over leech counts and
 seeds. Both run real guests on the local machine.
+
+Baseline guests report results through a Wasm ring buffer that is read ten times per second, because
+a Python host function would slow them down. The quota baseline uses cgroup bandwidth control where
+permitted, and signals otherwise.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ magnitude smaller than their bias. At the scale of such weights the bias exceeds
 multiplier rounds to zero. A dead channel is therefore stored at a scale that its multiplier
 represents exactly. A channel is dead if its output is constant, or if no valid input moves its
 requantised value by a whole unit from the bias.
+
+A channel with a constant output, even through saturation, gets zero weights and a matching bias.
 """
 
 from __future__ import annotations

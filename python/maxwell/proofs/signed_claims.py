@@ -8,6 +8,9 @@ digest is the proof's context, so each proof is valid for only one claim.
 The buyer validates a claim against its own copy of the `Order`. To prevent double payment, it
 stores the nullifier H(model ‖ input ‖ buyer nonce) of each paid claim. See
 docs/guides/proofs.md.
+
+The input's commitment is salted with the buyer's nonce, so the prover cannot present one input as
+two.
 """
 
 from __future__ import annotations

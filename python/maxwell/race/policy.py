@@ -2,6 +2,25 @@
 
 The trial with the highest score runs. A new trial starts when all others score less than it would,
 and a paused trial stops when its rent outweighs its chance. See docs/design/races.md.
+
+The scores are:
+
+    started trial:  −min(7, ln(1 + gap / gain)) − 6 τ ln(2 q) − ½ ln(effort / entry)
+    new trial:      −3 + 2 τ − ln(min(64, trials started)), halved without a target
+
+- `gap`: Distance to the target. Without one, to the best median of three successive values, which
+  one outlier cannot set.
+- `gain`: Improvement during the later half of the trial's effort. It falls to zero if the trial
+  hangs.
+- `q`: The trial's quantile among all trials after equally many values; 0 is best.
+- `τ`: Kendall's correlation between values and those four times as late, learnt during the race
+  from a prior of 0.5.
+- `effort`: Energy of computation, model calls and the judge since the first value. A turn counts as
+  at least 0.5 W, so a sleeping trial cannot hold its slot.
+- `entry`: Median energy of start-up and two values.
+
+A further slot runs a trial that scores at least as a new one would, or within ln 10 of the best
+running trial.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ step, even one that happened while the daemon was stopped. This module derives t
 - *Steady time* advances with the boot clock, and stops while the machine is off.
 - The *date* follows a step of the system clock only once the step has lasted for `SETTLE_NS`.
 - The *age* of a timestamp is the steady time since the system clock showed it.
+
+The date is delayed because keeping the latest time ever seen would make one wrong reading last
+forever, and never following would keep a clock that was wrong at boot.
 """
 
 from __future__ import annotations

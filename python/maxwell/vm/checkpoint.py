@@ -5,6 +5,12 @@ It is written last, so a directory without it is incomplete.
 
 A checkpoint also has links to its VM's drives. They have no digests, so that the cost of a pause
 does not depend on their size.
+
+Version 1 checkpoints have no drives, and resume on their original virtual hardware with their files
+in memory.
+
+The agent's channel is drained before a snapshot, because data in the monitor's sockets would be
+lost.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A frame is a 32-bit length, an 8-bit kind, a 32-bit argument and a payload, in little-endian byte
 order. The length counts everything after itself. The guest is untrusted, so every frame from it is
 checked against `_GUEST_PAYLOADS`.
+
+One channel carries all streams, files and connections between the agent and the runner. Each stream
+has its own flow control, so a stalled reader or a flooded port cannot block the others.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ which kills the command but not the VM. It sends these reports, one per packet:
     ("vm", "warning", text)
     ("vm", "out_of_memory")
     ("vm", "failed", code, message, hint) the runner is about to exit
+
+Because the runner is frozen with its job, its timeouts count only the time in which it could run,
+and it must not hold a lock that other jobs need.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 //!
 //! The guests enter the command cell's auction as one bidder, with the sum of their rates. The
 //! cell's own auction then divides the time that they win.
+//!
+//! The first of several exponential clocks is itself exponential, so the shares equal those of one
+//! combined auction.
 
 use maxwell_market::{Decision, Quote};
 

@@ -1,4 +1,8 @@
 //! The circuit of a transformer statement. It mirrors the engine, operation by operation.
+//!
+//! Activations and exponentials are table lookups. Rounding, division, square roots and the argmax
+//! are checked through bounded remainders. In the softmax, a visible key must attain the claimed
+//! maximum, because an inflated maximum would let the prover zero out keys.
 
 mod attention;
 mod builder;

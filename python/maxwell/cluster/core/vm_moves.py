@@ -1,4 +1,12 @@
-"""Decides when and where running VMs move, and what happens when a move fails."""
+"""Decides when and where running VMs move, and what happens when a move fails.
+
+The source holds the suspended VM until the target has verified its copy of the checkpoint. It then
+ends the process and offers the job, which only these two nodes can claim, the target first.
+
+A claim consumes the checkpoint, unless the claiming node reports that the guest never ran. If that
+node fails, the restart policy applies, although the source still has a copy. The restored process
+is a new attempt, so leases, billing and receipts work as for a restart.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 A job becomes a process only when it gets a slot, which it keeps across restarts. Clients address
 the whole batch like a process. The jobs of a portable batch in a cluster get their slots here, but
 `maxwell.cluster.http.batches` submits them.
+
+One transaction records a job's exit and the next job, so a crash neither skips nor repeats an
+index.
 """
 
 from __future__ import annotations

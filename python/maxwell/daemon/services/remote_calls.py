@@ -3,6 +3,8 @@
 A call is approved by the same `CallAdmission`, and in the same queues, as a local one. What calls
 in flight hold is stored by share, and not in the account's rows: a node that takes over the ledger
 derives the holds again, so that neither node releases one twice.
+
+Reports state totals, so repeats are harmless.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A cell normally makes a command's final charge. After a crash of the cell or the daemon, this module
 makes the same charge on a copy of the command's usage counters, which the ledger then settles.
+
+A command that outlives its cell or the daemon pays for its remaining CPU time, which its supervisor
+writes to a file. Keeping its cgroup would not work, because systemd removes that when the service
+stops.
 """
 
 from __future__ import annotations

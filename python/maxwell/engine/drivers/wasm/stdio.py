@@ -3,6 +3,14 @@
 A terminal or pipe can block indefinitely, which must not delay rent, deadlines or Ctrl-C. Under
 backpressure, cells buffer the guest's output and eventually block the guest. Input is read only on
 demand, so unread input remains for the next program.
+
+A cell cannot do this I/O itself. It must not block, because it runs other guests, and making an
+inherited descriptor non-blocking would affect the shell. It also has its own session, so reading
+the terminal would bypass job control.
+
+Standard output and standard error share one bounded queue, which preserves their order. A full
+queue does not block exit and billing messages. In deterministic mode, virtual time pauses for I/O,
+so guests cannot observe its timing.
 """
 
 from __future__ import annotations

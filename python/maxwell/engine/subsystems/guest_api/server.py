@@ -1,4 +1,13 @@
-"""Serves guest API connections within the engine's event loop."""
+"""Serves guest API connections within the engine's event loop.
+
+The peer's PID identifies the job. These alternatives were rejected:
+
+- One socket per command. It costs a descriptor and several system calls per job, and the peer must
+  still be checked.
+- A token in the environment. Other processes of the user can read it from `/proc`.
+- Endpoints on the model gateway. Most commands call no models, and starting the gateway costs a
+  process.
+"""
 
 from __future__ import annotations
 
