@@ -9,7 +9,7 @@ import pytest
 from maxwell.errors import VmError
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
+from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo, append_metadata
 from maxwell.vm.images.layer_cache import LayerCache, read_layer
 from maxwell.vm.images.staging import no_progress
 from maxwell.vm.images.store import add_image, find_for_tenant, list_images
@@ -101,3 +101,15 @@ def test_tenants_image_is_layered_limited_and_removed(tmp_path):
         images.add(base, layers, metadata, ["b"])
     remove_tenant_images([GRANT])
     assert list_images() == [base]
+
+
+@pytest.mark.usefixtures("store")
+def test_tenant_cannot_guess_the_operators_snapshot_by_a_short_digest(tmp_path):
+    kinds = {"plain": Metadata(), "snapshot": Metadata(template=TemplateInfo(name="a"))}
+    for name, metadata in kinds.items():
+        (tmp_path / name).touch()
+        append_metadata(tmp_path / name, metadata)
+    plain, snapshot = add_image(tmp_path / "plain"), add_image(tmp_path / "snapshot")
+    assert find_for_tenant(plain.hex_digest[:4], GRANT) == plain
+    assert find_for_tenant(snapshot.hex_digest[:11], GRANT) is None
+    assert find_for_tenant(snapshot.short_digest, GRANT) == snapshot

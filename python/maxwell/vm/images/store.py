@@ -121,8 +121,9 @@ def find_for_tenant(reference: str, grant_id: str) -> Image | None:
         found = [find_image(reference)]
     else:
         found = [_load(path.stem) for path in (vm_directory() / "images").glob(f"{prefix}*.erofs")]
-        # Once the tenant has deleted its image, a short prefix could select another tenant's.
-        grant_id = grant_id if len(prefix) >= SHORT_DIGEST_LENGTH else ""
+        # A short prefix could be a guess at a snapshot, or later select another tenant's image.
+        if len(prefix) < SHORT_DIGEST_LENGTH:
+            found = [image for image in found if image and not image.template]
     visible = [image for image in found if image and image.grant_id in {"", grant_id}]
     return visible[0] if len(visible) == 1 else None
 
