@@ -11,18 +11,27 @@ import msgspec
 from maxwell.daemon.e2b.errors import invalid, unsupported
 from maxwell.daemon.e2b.guest_commands import AGENT
 from maxwell.daemon.e2b.template_store import DEFAULT_USER
+from maxwell.util.archive.directory_walk import PATH_BYTES_MAX
 from maxwell.vm.images.process import PATH
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.vm.images.image_file import TemplateInfo
+
 STEPS_MAX: Final = 500
 ENV_BYTES_MAX: Final = 128 << 10
+VARIABLES_MAX: Final = 1_000
 ARCHIVE: Final = "/.maxwell-upload"
 """The path of a COPY step's files in the guest."""
 ROOT: Final = "root"
 _VARIABLE: Final = re.compile(r"\$(?:([A-Za-z_]\w*)|\{(\w+)(?:(:?)([-+])([^{}]*))?\})", re.ASCII)
 _ARGUMENT_COUNTS: Final = {"RUN": (1, 2), "COPY": (2, 4), "WORKDIR": (1, 1), "USER": (1, 2)}
+_FIXED_WAIT: Final = re.compile(r"sleep \d+")
+_IDLE_COMMAND: Final = re.compile(
+    r"((/usr(/local)?)?/bin/)?(sleep \w+|tail -[fF] /dev/null|bash|sh|python3?|node|true)"
+)
+"""Only keeps a container alive, or is a prompt that exits because it has no input."""
 _ANY_SHELL: Final = '[ -x /bin/bash ] && exec /bin/bash -l -c "$0"; exec /bin/sh -c "$0"'
 
 
@@ -59,6 +68,17 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
             )
         if bool(self.from_image) == bool(self.from_template):
             raise invalid("expected either fromImage or fromTemplate")
+
+    def start_and_ready(self, base: TemplateInfo) -> tuple[str, str]:
+        """Returns the two commands that every new sandbox runs.
+
+        The SDK adds a wait of 20 s to a Dockerfile's CMD, even if that starts nothing.
+        """
+        if not self.start_cmd:
+            return base.start_command, self.ready_cmd or base.ready_command
+        if _IDLE_COMMAND.fullmatch(self.start_cmd) and _FIXED_WAIT.fullmatch(self.ready_cmd or ""):
+            return "", ""
+        return self.start_cmd, self.ready_cmd or ""
 
 
 class Action(NamedTuple):
@@ -99,7 +119,8 @@ class Settings:
         if kind == "USER":
             self.user = self._expand(first)
             return Action([AGENT, "build", "user", self.user])
-        self.workdir = posixpath.normpath(posixpath.join(self.workdir or "/", self._expand(first)))
+        workdir = posixpath.join(self.workdir or "/", self._expand(first))
+        self.workdir = _short(posixpath.normpath(workdir))
         return Action([AGENT, "build", "workdir", self.workdir, self.user or DEFAULT_USER])
 
     def shell(self, script: str, user: str = "") -> Action:
@@ -124,11 +145,13 @@ class Settings:
         if len(words) % 2 or not all(name and "=" not in name for name in words[::2]):
             raise invalid("expected pairs of a variable's name and value")
         variables |= dict(zip(words[::2], self._expand_all(words[1::2]), strict=True))
+        if len(variables) > VARIABLES_MAX:
+            raise invalid(f"there are more than {VARIABLES_MAX:,} variables")
         if sum(len(name) + len(value) for name, value in variables.items()) > ENV_BYTES_MAX:
             raise invalid(f"the variables are larger than {ENV_BYTES_MAX >> 10} KiB")
 
     def _expand(self, text: str) -> str:
-        return self._expand_all([text])[0]
+        return _short(self._expand_all([text])[0])
 
     def _expand_all(self, texts: list[str]) -> list[str]:
         """Replaces `$NAME`, `${NAME}`, `${NAME:-TEXT}` and `${NAME:+TEXT}`, as Docker does."""
@@ -149,3 +172,10 @@ class Settings:
             return value
 
         return [_VARIABLE.sub(value_of, text) for text in texts]
+
+
+def _short(text: str) -> str:
+    """Limits a path or user name, of which each later step may hold a copy."""
+    if len(text) > PATH_BYTES_MAX:
+        raise invalid(f"a path or user name has more than {PATH_BYTES_MAX:,} characters")
+    return text

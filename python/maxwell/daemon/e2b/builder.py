@@ -229,13 +229,14 @@ def _plan(work: _Work, definition: Definition) -> tuple[Settings, list[_Task]]:
 def _template_info(work: _Work, definition: Definition) -> TemplateInfo:
     build = work.build
     base = (definition.from_template and work.base.template) or TemplateInfo(name="")
+    start_command, ready_command = definition.start_and_ready(base)
     return TemplateInfo(
         name=build.name.name,
         grant_id=build.name.grant_id,
         cores=build.cores or base.cores,
         memory_mib=build.memory_mib or base.memory_mib,
-        start_command=definition.start_cmd or base.start_command,
-        ready_command=definition.ready_cmd or ("" if definition.start_cmd else base.ready_command),
+        start_command=start_command,
+        ready_command=ready_command,
     )
 
 
