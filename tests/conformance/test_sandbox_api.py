@@ -152,6 +152,8 @@ def test_files(box):
     watcher.stop()
     with pytest.raises(FileNotFoundException):
         box.files.read("../../../" + __file__)
+    with refused("directory"):
+        box.files.write("dir", data * 4)
     box.files.write("/workspace/new", "")
     assert [box.files.get_info(path).owner for path in ("/workspace", "/workspace/new")] == [
         "user"
@@ -234,6 +236,8 @@ def test_network_is_closed_apart_from_the_operators_hosts(node, options, box, al
         Sandbox.create(network={"allow_out": ["example.org"]}, **options)
     with refused("changing the hosts"):
         box.update_network({"allow_internet_access": False})
+    with refused("does not support internet access"):
+        box.update_network({"allow_internet_access": True})
     rules = {"deny_out": ["0.0.0.0/0"], "allow_public_traffic": False}
     with Sandbox.create(
         timeout=3_600, allow_internet_access=True, network=rules, **options
@@ -293,7 +297,9 @@ def test_tenants_have_their_own_view_and_keys_work_nowhere_else(node, options, b
     (token, alice), (_, bob) = tenant_of(node, holder="alice"), tenant_of(node, holder="bob")
     with refused("limited to 2 GiB"):
         Sandbox.create(memory_mb=4_096, **alice)
-    hers = Sandbox.create(timeout=3_600, **alice)
+    lifecycle = {"on_timeout": "pause", "auto_resume": True}
+    hers = Sandbox.create(timeout=3_600, lifecycle=lifecycle, **alice)
+    assert hers.pause()
     assert hers.commands.run("echo -n $OPENAI_API_KEY", **PATIENT).stdout == ""
     assert job_of(node, hers).holder == "alice"
     assert [one.sandbox_id for one in Sandbox.list(**alice).next_items()] == [hers.sandbox_id]
@@ -306,6 +312,10 @@ def test_tenants_have_their_own_view_and_keys_work_nowhere_else(node, options, b
     for key in ((node.state / "token").read_text().strip(), token):
         answer = httpx.get(f"{options['api_url']}/sandboxes", headers={"x-api-key": key})
         assert answer.status_code == 401
+    node.request("pause", hers.sandbox_id)
+    with refused("owner has paused it", AuthenticationException):
+        hers.files.list("/")
+    node.request("resume", hers.sandbox_id)
     node.request("grant", "revoke", token)
     await_true("her sandbox has ended", lambda: not hers.is_running())
     with pytest.raises(AuthenticationException):

@@ -42,8 +42,9 @@ class Call(NamedTuple):
     @property
     def user(self) -> str:
         """The user that the request names, or else the sandbox's default."""
-        if name := self.request.query_params.get("username"):
-            return name
+        query = self.request.query_params
+        if query.get("username") or "signature" in query:  # A signature covers no header.
+            return query.get("username") or self.sandbox.record.user
         scheme, _, credentials = self.request.headers.get("authorization", "").partition(" ")
         try:
             name = b64decode(credentials).decode().partition(":")[0] if scheme == "Basic" else ""

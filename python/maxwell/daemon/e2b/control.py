@@ -100,7 +100,7 @@ class SandboxControl:
 
     async def _list(self, request: Request, caller: Caller) -> Response:
         query = request.query_params
-        is_paged = request.url.path.startswith("/v2/")
+        is_paged = request.scope["path"].startswith("/v2/")
         states = {state for text in query.getlist("state") for state in text.split(",")}
         states = states or ({"running", "paused"} if is_paged else {"running"})
         metadata = {unquote(k): unquote(v) for k, v in parse_qsl(query.get("metadata", ""), True)}
@@ -159,6 +159,8 @@ class SandboxControl:
     async def _update_network(self, request: Request, caller: Caller) -> Response:
         rules = await read_json(request, NetworkRules)
         sandbox = await _find(request, caller)
+        if rules.allow_internet_access:
+            raise unsupported("internet access", "see `maxwell up --tenant-host`")
         if {*allowed_hosts(rules, self._settings.hosts)} != {*sandbox.settings.allow_hosts}:
             raise unsupported("changing the hosts of a running sandbox", "set them at its creation")
         return Response(status_code=HTTPStatus.NO_CONTENT)

@@ -80,7 +80,7 @@ class GuestRouter:
             if (port, path) == (GUEST_PORT, "/files") and "signature" in request.query_params:
                 self._check_signature(request, [sandbox])
             else:
-                self._authorize(request.headers, sandbox, port)
+                self._authorize(request.headers, sandbox, port, path)
             is_authorized = True
             return await self._serve(request, sandbox, port)
         except Exception as cause:
@@ -119,7 +119,7 @@ class GuestRouter:
                 return sandbox
         raise E2bError(HTTPStatus.UNAUTHORIZED, "invalid signature")
 
-    def _authorize(self, headers: Headers, sandbox: Sandbox, port: int) -> None:
+    def _authorize(self, headers: Headers, sandbox: Sandbox, port: int, path: str = "") -> None:
         def has(header: str, token: str) -> bool:
             return hmac.compare_digest(headers.get(header, "").encode(), token.encode())
 
@@ -127,7 +127,8 @@ class GuestRouter:
         may_visit = is_owner or has("e2b-traffic-access-token", sandbox.traffic_token)
         if port in {GUEST_PORT, INTERPRETER_PORT}:
             # The interpreter's SDK sends only the traffic token when it manages contexts.
-            if not (is_owner if port == GUEST_PORT else may_visit):
+            is_context = port == INTERPRETER_PORT and path.startswith("/contexts")
+            if not (may_visit if is_context else is_owner):
                 raise E2bError(HTTPStatus.UNAUTHORIZED, "missing or invalid X-Access-Token")
         elif sandbox.grant_id and not self._settings.allows_tenant_ports:
             raise E2bError(
@@ -181,7 +182,8 @@ async def _require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None
     if not sandbox.is_paused:
         return
     if may_resume and sandbox.record.auto_resume:
-        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume")
+        query = {"as_holder": int(bool(sandbox.grant_id))}
+        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume", query=query)
         return
     error = NotFound(sandbox.id, "it is paused; `connect` resumes it")
     error.status = HTTPStatus.BAD_GATEWAY

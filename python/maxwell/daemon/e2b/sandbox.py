@@ -96,9 +96,9 @@ async def find_sandbox(node: NodeCalls, sandbox_id: str) -> Sandbox:
     with closing(node.begin("GET", _job_path(node, sandbox_id))) as request:
         await request.write(b"", is_last=True)
         if await request.status() == HTTPStatus.NOT_FOUND:
-            _require_all_nodes(
-                request.headers.get(MISSING_NODES_HEADER), f"find sandbox {sandbox_id}"
-            )
+            if missing := request.headers.get(MISSING_NODES_HEADER):
+                message = f"cannot find sandbox {sandbox_id}: {describe_missing(missing)}"
+                raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message)
             raise NotFound(sandbox_id)
         job = msgspec.json.decode(await (await successful(request)).read_all(), type=api.Process)
     if (sandbox := sandbox_of(node, job)) is None:
@@ -119,7 +119,7 @@ def sandbox_of(node: NodeCalls, job: api.Process) -> Sandbox | None:
         return None
     # A tenant can submit any name and label through the node API.
     grant_id = job.account.removeprefix("grant:")[:16] if job.holder else ""
-    with suppress(msgspec.DecodeError):
+    with suppress(msgspec.DecodeError, RecursionError):
         record = msgspec.json.decode(job.sandbox.labels.get(LABEL, ""), type=Record)
         if name[_RANDOM_LENGTH:] == grant_id and record.token:
             return Sandbox(name, record, job, job.sandbox, node)
@@ -129,10 +129,3 @@ def sandbox_of(node: NodeCalls, job: api.Process) -> Sandbox | None:
 def _job_path(node: NodeCalls, sandbox_id: str) -> str:
     grant_id = "" if node.grant else sandbox_id[_RANDOM_LENGTH:]
     return f"/processes/{qualified_name(sandbox_id, grant_id) if grant_id else sandbox_id}"
-
-
-def _require_all_nodes(missing: str | None, action: str) -> None:
-    if missing:
-        raise E2bError(
-            HTTPStatus.SERVICE_UNAVAILABLE, f"cannot {action}: {describe_missing(missing)}"
-        )

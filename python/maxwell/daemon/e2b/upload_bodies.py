@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -62,6 +63,7 @@ async def _decompress(parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
                 if decoder.eof:
                     decoder = zlib.decompressobj(_GZIP)
                 yield decoder.decompress(rest, _PART_BYTES)
+                await asyncio.sleep(0)  # One part of the body can expand a thousandfold.
                 rest = decoder.unused_data if decoder.eof else decoder.unconsumed_tail
         yield decoder.flush()
     except zlib.error as error:

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections import Counter
 from contextlib import closing
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.e2b.connect_rpc import Call, StreamMethod, UnaryMethod
 
 UNREAD_BYTES_MAX: Final = 4 << 20
-"""The events that may wait in a polled watcher."""
+"""The events that may wait in all polled watchers of a sandbox."""
 FAILED_KEPT_S: Final = 60
 """How long a watcher that has failed can still be polled for its last events and its error."""
 
@@ -42,33 +44,60 @@ class _WatcherId(msgspec.Struct, frozen=True, rename="camel"):
     watcher_id: str
 
 
+class _Backlog:
+    """The size of the unread events of one sandbox, by watcher."""
+
+    def __init__(self) -> None:
+        self._sizes_bytes = Counter["_Watcher"]()
+        self._total_bytes = 0
+
+    def add(self, watcher: _Watcher, size_bytes: int) -> None:
+        """Counts an event. Above the limit, stops the watcher that is furthest behind."""
+        self._sizes_bytes[watcher] += size_bytes
+        self._total_bytes += size_bytes
+        if self._total_bytes > UNREAD_BYTES_MAX:
+            self._sizes_bytes.most_common(1)[0][0].overflow()
+
+    def remove(self, watcher: _Watcher) -> None:
+        self._total_bytes -= self._sizes_bytes.pop(watcher, 0)
+
+
 class _Watcher:
     """Collects the events of a directory until they are polled."""
 
-    def __init__(self, lines: JsonLines[FileEvent]) -> None:
+    def __init__(self, lines: JsonLines[FileEvent], backlog: _Backlog) -> None:
+        self._lines, self._backlog = lines, backlog
         self._events: list[msgspec.Raw] = []
-        self._size_bytes = 0
         self._error: E2bError | None = None
-        self.task: Final = asyncio.create_task(self._collect(lines))
-        self.task.add_done_callback(lambda _: lines.close())
+        self.task: Final = asyncio.create_task(self._collect())
+        self.task.add_done_callback(lambda _: self._stop())
 
     def take(self) -> list[msgspec.Raw]:
         if self._error is not None and not self._events:
             raise self._error
-        events, self._events, self._size_bytes = self._events, [], 0
+        events, self._events = self._events, []
+        self._backlog.remove(self)
         return events
 
-    async def _collect(self, lines: JsonLines[FileEvent]) -> None:
+    def overflow(self) -> None:
+        message = f"the sandbox's watchers had over {UNREAD_BYTES_MAX >> 20} MiB of unread events"
+        self._error = E2bError(HTTPStatus.INTERNAL_SERVER_ERROR, message)
+        self._stop()
+
+    def _stop(self) -> None:
+        self._lines.close()
+        self._events.clear()
+        self._backlog.remove(self)
+
+    async def _collect(self) -> None:
         try:
-            while self._size_bytes <= UNREAD_BYTES_MAX:
-                if event := await _next_event(lines):
+            while self._error is None:
+                if (event := await _next_event(self._lines)) and self._error is None:
                     self._events.append(msgspec.Raw(encode(event)))
-                    self._size_bytes += len(self._events[-1])
-            message = f"the watcher stopped with over {UNREAD_BYTES_MAX >> 20} MiB of unread events"
-            self._error = E2bError(HTTPStatus.INTERNAL_SERVER_ERROR, message)
+                    self._backlog.add(self, len(self._events[-1]))
         except Exception as error:
-            self._error = as_e2b_error(error)
-        lines.close()
+            self._error = self._error or as_e2b_error(error)
+        self._lines.close()
         await asyncio.sleep(FAILED_KEPT_S)
 
 
@@ -77,6 +106,7 @@ class WatchService:
 
     def __init__(self) -> None:
         self._watchers: dict[tuple[str, str], _Watcher] = {}
+        self._backlogs = WeakValueDictionary[str, _Backlog]()
         self.unary: Final[dict[str, UnaryMethod]] = {
             "CreateWatcher": self._create,
             "GetWatcherEvents": self._poll,
@@ -85,7 +115,8 @@ class WatchService:
         self.streaming: Final[dict[str, StreamMethod]] = {"WatchDir": _stream}
 
     async def _create(self, call: Call) -> object:
-        watcher = _Watcher(await _open(call, await call.message(_Watch)))
+        lines = await _open(call, await call.message(_Watch))
+        watcher = _Watcher(lines, self._backlogs.setdefault(call.sandbox.id, _Backlog()))
         key = call.sandbox.id, secrets.token_hex(16)
         self._watchers[key] = watcher
         watcher.task.add_done_callback(lambda _: self._watchers.pop(key))

@@ -337,7 +337,9 @@ class Handlers:
         return await self._process_response(messages.Pause(_name(request)))
 
     async def resume(self, request: Request) -> Response:
-        return await self._process_response(messages.Resume(_name(request)))
+        as_holder = Query(_ROUTES["resume"], request.query_params).flag("as_holder")
+        role = "holder" if as_holder else "owner"
+        return await self._process_response(messages.Resume(_name(request), role))
 
     async def kill(self, request: Request) -> Response:
         reason = (await read_json_body(request, api.Kill)).reason

@@ -41,8 +41,14 @@ class InternalRequest:
         self._handler.add_done_callback(_handlers.discard)
 
     async def write(self, data: bytes, *, is_last: bool = False) -> None:
-        """Sends a part of the body, or drops it if the application has finished."""
-        while self._incoming is not None and self._is_open:
+        """Sends a part of the body, or drops it if the application has finished.
+
+        A response that arrives before `status` is called counts as finished, because the
+        application would wait for it to be read.
+        """
+        while self._incoming is not None:
+            if not self._is_open or (self._outgoing is not None and not self._status):
+                return
             await self._changed.wait()
         self._incoming = {"type": "http.request", "body": data, "more_body": not is_last}
         self._notify()

@@ -221,6 +221,7 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
         f"{_PROCESS_PATH}/resume",
         "Resume a paused job",
         api.Process,
+        parameters=(Parameter("as_holder", "Fail if the node's owner has paused it"),),
         error_statuses=(400, 402, 404, 409),
     ),
 )
