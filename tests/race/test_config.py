@@ -79,11 +79,35 @@ def test_malformed_vary_is_rejected(texts):
         parse_vary(texts)
 
 
+@pytest.mark.parametrize(
+    "values",
+    ["[0.1, 0.2, 0.5]", "(1,5)", "{1,5}", "[1,5)", "uniform[1,5]", "uniform(1,5", '["a","b"]',
+     "0,[f(1),2]"],
+)  # fmt: skip
+def test_a_list_in_brackets_is_rejected(values):
+    with pytest.raises(ConfigError, match="inside brackets") as raised:
+        parse_vary([f"lr={values}"])
+    assert raised.value.code == "MX1070"
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ("a[0],a[1]", ["a[0]", "a[1]"]),
+        ('"[8,8]","[4,4]"', ["[8,8]", "[4,4]"]),
+        ('"(",")"', ["(", ")"]),
+        ("1),[,f(x)", ["1)", "[", "f(x)"]),
+    ],
+)
+def test_brackets_within_a_value_are_kept(values, expected):
+    assert parse_vary([f"x={values}"]) == {"x": expected}
+
+
 def test_random_vary_is_parsed_or_rejected():
     rng, accepted = random.Random(30), 0
     for _ in range(3_000):
         try:
-            (values,) = parse_vary(["".join(rng.choices('a=,"\n\0 é', k=8))]).values()
+            (values,) = parse_vary(["".join(rng.choices('aa==,"\n\0 é[]', k=8))]).values()
         except ConfigError:
             continue
         accepted += 1

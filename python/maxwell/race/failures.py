@@ -36,9 +36,20 @@ def failure_summary(results: Sequence[TrialResult], trials: Mapping[str, Trial])
     if has_value:
         text += ", so the winner may not be the best"
     text += f"; {who}: {error}"
-    if has_value and crowded.issuperset(names):
+    named = set(names)
+    is_bad_value = not _CONTENTION.search(error) and all(
+        _quotes_a_value(error, result.parameters) for result in failed if result.name in named
+    )
+    if has_value and crowded.issuperset(names) and not is_bad_value:
         text += (
             "; other trials were paused or running, and a paused trial keeps its devices, ports "
             "and locks: if trials cannot share them, use --exclusive with --parallel 1, or --gpus"
         )
     return text
+
+
+def _quotes_a_value(error: str, parameters: Mapping[str, str]) -> bool:
+    """Requires quotation marks, because a value such as 1 appears in unrelated errors."""
+    return any(
+        re.search(f"['\"`‘]{re.escape(value)}['\"`’]", error) for value in parameters.values()
+    )

@@ -27,6 +27,7 @@ _RANGE_START: Final = re.compile(r"\s*[\w.-]+\s*\(|-?\d[\d.e+-]{0,30}\.\.-?\d")
 _SPLIT_CALL: Final = re.compile(r'(?:\A|,)\s*+[\w.-]++\s*+\([^()",]*+,[^()"]*+\)')
 """Matches a call whose comma would otherwise split it into meaningless values."""
 _QUOTED: Final = re.compile(r'"[^"]*"')
+_OPEN_CALL: Final = re.compile(r"\w[(\[{]")
 
 
 class TrialSpec(NamedTuple):
@@ -95,6 +96,14 @@ def parse_vary(texts: Iterable[str]) -> dict[str, Axis]:
     vary: dict[str, Axis] = {}
     for text in texts:
         name, equals, listed = (part.strip() for part in text.partition("="))
+        unquoted = _QUOTED.sub("", listed)
+        is_range = _SPLIT_CALL.search(unquoted)
+        if not is_range and _splits_brackets(unquoted):
+            raise race_error(
+                f"--vary: a comma in {text[:80]!r} is inside brackets",
+                "write a list as lr=0.1,0.2, a range as 'lr=uniform(0.1,0.5)' with --trials N, "
+                'and values that contain commas as \'shape="[8,8]","[4,4]"\'',
+            )
         try:
             fields = next(csv.reader([listed], skipinitialspace=True, strict=True), [""])
         except csv.Error:
@@ -109,9 +118,26 @@ def parse_vary(texts: Iterable[str]) -> dict[str, Axis]:
             raise race_error(
                 f"--vary: {name!r} is given twice", "list all its values in one --vary"
             )
-        is_range = _SPLIT_CALL.search(_QUOTED.sub("", listed))
         vary[name] = parse_range(name, listed) if is_range else values
     return vary
+
+
+def _splits_brackets(listed: str) -> bool:
+    """Returns whether a value opens a bracket that a later one closes, or an unclosed call."""
+    depth, is_call_open = 0, False
+    for value in listed.split(","):
+        if is_call_open:
+            return True
+        inherited = depth
+        for character in value:
+            if character in "([{":
+                depth += 1
+            elif character in ")]}" and depth:
+                depth -= 1
+                if depth < inherited:
+                    return True
+        is_call_open = depth > inherited and bool(_OPEN_CALL.search(value))
+    return False
 
 
 def read_commands(file: Path) -> list[str]:
