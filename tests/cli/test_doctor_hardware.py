@@ -19,7 +19,7 @@ from maxwell.cli.doctor_checks import check_gpu, check_rapl
 from maxwell.cli.doctor_hardware import record_cpu, record_gpu, report
 from maxwell.cli.doctor_hardware.record_vm import record_vm
 from maxwell.cli.doctor_hardware.redaction import redact
-from maxwell.cli.doctor_hardware.trace import End, Gpu, GpuJob, GpuSample, TraceWriter
+from maxwell.cli.doctor_hardware.trace import End, Gpu, GpuJob, GpuSample, GpuUnpolled, TraceWriter
 from maxwell.energy import HostPaths
 from maxwell.engine.core.gpu_locks import is_locked
 from maxwell.errors import ConfigError
@@ -136,6 +136,31 @@ def test_a_card_that_is_slow_to_power_down(tmp_path, first_w, tail_s, billed_j, 
                 )  # fmt: skip
 
     assert recorded(tmp_path / "gpu.jsonl", recorder)["GPU 0 bill at 25 %"].status == status
+
+
+@pytest.mark.parametrize(
+    ("unpolled_w", "source", "status"),
+    [
+        (190, "counter", "ok"),
+        (327, "counter", "failed"),
+        (100, "counter", "warning"),
+        (0, "counter", "warning"),
+        (327, "instant_power", "skipped"),
+    ],
+)
+def test_the_counter_is_compared_with_and_without_polling(tmp_path, unpolled_w, source, status):
+    def recorder(trace):
+        trace.write(Gpu(card=0, name="", driver_version="", limit_mw=350_000))
+        trace.write(GpuUnpolled(card=1, elapsed_ms=1, counted_uj=1))
+        trace.write(GpuUnpolled(card=0, elapsed_ms=10_000, counted_uj=unpolled_w * 10**7))
+        for second, phase in enumerate(["idle", "context", "load", "frozen"] * 2):
+            total_uj = 187 * 10**6 * second
+            trace.write(
+                GpuSample(card=0, phase=phase, at_ms=1_000 * second, total_uj=total_uj,
+                          integrated_uj=total_uj, power_mw=187_000, processes=0, source=source)
+            )  # fmt: skip
+
+    assert recorded(tmp_path / "gpu.jsonl", recorder)["GPU 0 polling"].status == status
 
 
 def test_advancing_counters_are_recorded_across_a_wrap(tmp_path, monkeypatch):
@@ -263,6 +288,18 @@ def test_broken_cuda_fails_and_a_busy_card_is_skipped(tmp_path, nvml, monkeypatc
     assert [check.status for check in checks.values()] == ["failed", "skipped"]
     assert "cuInit failed: CUDA_ERROR_OPERATING_SYSTEM (304)" in checks["GPU 0"].detail
     assert check_gpu().detail.startswith("2 × Test GPU; driver 570.00")
+
+
+@pytest.mark.extended
+def test_a_counter_that_reads_low_while_polled_fails(tmp_path, nvml, monkeypatch):
+    install_cuda(nvml)
+    nvml.set(count=1)
+    nvml.cards[0].draw(milliwatts=20_000_000)  # Hides the stand-in kernel's unsteady power.
+    nvml.cards[0].set(poll_loss_ms=200)
+    monkeypatch.setattr(record_gpu, "PHASE_S", 1.5)
+    monkeypatch.setattr(record_gpu._CardTest, "run_job", lambda *_: None)
+    check = recorded(tmp_path / "gpu.jsonl", record_gpu.record_gpu)["GPU 0 polling"]
+    assert (check.status, check.detail.endswith("bills are too low")) == ("failed", True)
 
 
 @pytest.mark.slow

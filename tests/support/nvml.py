@@ -51,7 +51,8 @@ class FakeCard:
 
         Flags: lost, hung, mig, counter, instant_power, power_usage. Lists: pids, mps_pids.
         Numbers: minor, limit_mw, utilisation, reported_mw (power that the counter ignores),
-        active_pid (a process that only the utilisation samples name).
+        active_pid (a process that only the utilisation samples name), poll_loss_ms (the most time
+        whose energy the counter misses at each read).
         """
         _write(self.directory, values)
 

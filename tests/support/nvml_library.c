@@ -68,6 +68,13 @@ int nvmlDeviceGetTotalEnergyConsumption(device card, u64 *out) {
     clock_gettime(CLOCK_MONOTONIC, &now);
     u64 elapsed_us = now.tv_sec * 1000000ULL + now.tv_nsec / 1000 - state[2];
     *out = state[1] + state[0] * elapsed_us / 1000000;
+    /* Each read loses the energy of 90 % of the time since the previous one, up to poll_loss_ms. */
+    static __thread u64 previous_us, lost_mj; /* each card has a thread */
+    u64 now_us = state[2] + elapsed_us, loss_us = flag(card, "poll_loss_ms") * 1000ULL;
+    u64 gap_us = previous_us ? (now_us - previous_us) * 9 / 10 : 0;
+    lost_mj += state[0] * (gap_us < loss_us ? gap_us : loss_us) / 1000000;
+    previous_us = now_us;
+    *out -= lost_mj;
     return OK;
 }
 

@@ -73,6 +73,7 @@ class CardMeter:
             self.reading,
             at_ns=sample.at_ns,
             total_uj=self.reading.total_uj + used_uj,
+            counter_uj=sample.counter_uj,
             above_idle_uj=self.reading.above_idle_uj + self._above_idle(used_uj, elapsed_ns),
             integrated_uj=self.reading.integrated_uj + integrated_uj,
             power_mw=sample.power_mw,

@@ -38,6 +38,8 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int = 0
     """CLOCK_MONOTONIC of the last successful sample."""
     total_uj: int = 0
+    counter_uj: int | None = None
+    """The card's own count, which also advances while the card is not watched."""
     above_idle_uj: int = 0
     integrated_uj: int = 0
     """The integral of `power_mw`, for comparison with the counter."""

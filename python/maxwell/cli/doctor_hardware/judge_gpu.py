@@ -7,7 +7,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.doctor_checks import Check
-from maxwell.cli.doctor_hardware.trace import Gpu, GpuJob, GpuSample
+from maxwell.cli.doctor_hardware.trace import Gpu, GpuJob, GpuSample, GpuUnpolled
 from maxwell.units import format_energy, format_power
 
 if TYPE_CHECKING:
@@ -29,14 +29,15 @@ _JOB_NAMES: Final = {"heavy": "bill at 75 %", "light": "bill at 25 %", "confined
 def judge_gpu(trace: Trace) -> Iterator[Check]:
     samples, jobs = trace.select(GpuSample), trace.select(GpuJob)
     for gpu in trace.select(Gpu):
-        card = _CardTrace(gpu, [sample for sample in samples if sample.card == gpu.card])
+        unpolled = next((one for one in trace.select(GpuUnpolled) if one.card == gpu.card), None)
+        card = _CardTrace(gpu, [sample for sample in samples if sample.card == gpu.card], unpolled)
         for name, (status, detail) in card.verdicts([job for job in jobs if job.card == gpu.card]):
             yield Check(name=f"GPU {gpu.card} {name}", status=status, detail=detail)
 
 
 class _CardTrace:
-    def __init__(self, gpu: Gpu, samples: list[GpuSample]) -> None:
-        self._gpu, self._samples = gpu, samples
+    def __init__(self, gpu: Gpu, samples: list[GpuSample], unpolled: GpuUnpolled | None) -> None:
+        self._gpu, self._samples, self._unpolled = gpu, samples, unpolled
 
     def verdicts(self, jobs: list[GpuJob]) -> Iterator[tuple[str, _Verdict]]:
         if not self._phase("frozen") or any(
@@ -46,6 +47,8 @@ class _CardTrace:
             return
         yield "power", self._levels()
         yield "counter", self._counter()
+        if self._unpolled:
+            yield "polling", self._polling(self._unpolled)
         yield "freeze", self._freeze()
         for job in jobs:
             yield _JOB_NAMES.get(job.phase, job.phase), self._job(job)
@@ -116,6 +119,22 @@ class _CardTrace:
         if periods_ms := [b - a for a, b in pairwise(changes_ms)]:
             detail += f"; updated every {median(periods_ms):.0f} ms or faster"
         return "ok" if _agrees(counted_uj, integrated_uj) else "failed", detail
+
+    def _polling(self, unpolled: GpuUnpolled) -> _Verdict:
+        if any(sample.source != "counter" for sample in self._settled("load")):
+            return "skipped", "bills integrate power instead of using the counter"
+        if not (unpolled.counted_uj and unpolled.elapsed_ms):
+            return "warning", "the counter did not advance while the card was not polled"
+        polled_mw, unpolled_mw = self._power_mw("load"), unpolled.counted_uj // unpolled.elapsed_ms
+        detail = (
+            f"the counter gave {format_power(polled_mw)} while polled, "
+            f"and {format_power(unpolled_mw)} otherwise"
+        )
+        if _agrees(polled_mw, unpolled_mw):
+            return "ok", detail
+        if polled_mw < unpolled_mw:
+            return "failed", f"{detail}, so bills are too low"
+        return "warning", f"{detail}; the load may have been unsteady"
 
     def _freeze(self) -> _Verdict:
         samples = [self._phase("load")[-1], *self._phase("frozen")]

@@ -15,11 +15,12 @@ import msgspec
 from maxwell.cli.doctor_hardware import cuda_load
 from maxwell.cli.doctor_hardware.load_process import LoadProcess
 from maxwell.cli.doctor_hardware.redaction import redact
-from maxwell.cli.doctor_hardware.trace import Gpu, GpuJob, GpuSample, Untested
+from maxwell.cli.doctor_hardware.trace import Gpu, GpuJob, GpuSample, GpuUnpolled, Untested
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.gpu.monitor import GpuMonitor
+from maxwell.gpu.readings import POLL_NS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -132,11 +133,38 @@ class _CardTest:
                 if self._await_ready("waiting", load) is None:
                     raise _BrokenError(f"the CUDA load did not start: {load.failure()}")
                 self._sample("context", PHASE_S, load)
+                self._measure_unpolled(load)
                 self._sample("load", PHASE_S, load, 100)
                 load.child.send_signal(signal.SIGSTOP)
                 self._sample("frozen", PHASE_S / 4, load)
                 if load.has_exited():
                     raise _BrokenError(f"the CUDA load failed: {load.failure()}")
+
+    def _measure_unpolled(self, load: LoadProcess) -> None:
+        """Reads the counter only before and after a load. It may count less while it is polled.
+
+        See https://github.com/ml-energy/zeus/issues/181.
+        """
+        if self._reading().counter_uj is None:
+            return
+        self._sample("waiting", PHASE_S / 4, load, 100)
+        self._monitor.unwatch(self._card.uuid)
+        first, end_s = self._reading(), time.monotonic() + PHASE_S
+        while time.monotonic() < end_s and not load.has_exited():
+            load.send(100)
+            time.sleep(POLL_NS / 1e9)
+        self._at_ns = first.at_ns
+        self._monitor.watch(self._card.uuid)
+        self._sample("waiting", 0, load, 100)
+        last = self._reading()
+        if first.counter_uj is not None and last.counter_uj is not None:
+            self._trace.write(
+                GpuUnpolled(
+                    card=self._card.index,
+                    elapsed_ms=(last.at_ns - first.at_ns) // 1_000_000,
+                    counted_uj=max(last.counter_uj - first.counter_uj, 0),
+                )
+            )
 
     def run_job(self, phase: GpuPhase, duty_percent: int) -> None:
         self._trace.progress(f"running the {phase} job on GPU {self._card.index}")

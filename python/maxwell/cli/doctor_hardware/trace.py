@@ -1,7 +1,8 @@
 """The trace format: JSON Lines with a versioned header, the records and an end marker.
 
 Each line is written at once, so a killed recording is a valid trace without the marker. A new
-field needs a default; any other change needs a new version of `SCHEMA`.
+field needs a default, and a new record must be optional; any other change needs a new version of
+`SCHEMA`.
 """
 
 from __future__ import annotations
@@ -123,6 +124,14 @@ class GpuSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, t
     counter_frozen: bool = False
 
 
+class GpuUnpolled(msgspec.Struct, frozen=True, kw_only=True, tag="gpu_unpolled"):
+    """The counter's advance under the load of the `load` phase, while the card was not polled."""
+
+    card: Amount
+    elapsed_ms: Amount
+    counted_uj: Amount
+
+
 class GpuJob(msgspec.Struct, frozen=True, kw_only=True, tag="gpu_job"):
     """The result of the load under `maxwell run --gpus 1`."""
 
@@ -161,6 +170,7 @@ Record = (
     | LoadStopped
     | Gpu
     | GpuSample
+    | GpuUnpolled
     | GpuJob
     | VmBoot
 )
