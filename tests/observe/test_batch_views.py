@@ -63,6 +63,14 @@ def test_hint_names_the_remedy_that_comes_before_a_retry(failures, advice):
     assert hint.endswith("run `maxwell retry eval`")
 
 
+@pytest.mark.parametrize(("others", "job"), [({}, "eval-7"), ({"timeout": 1}, "JOB")])
+def test_hint_explains_a_loop_before_a_retry(others, job):
+    status = batch(failed=2, failures={"loop": 1} | others, failed_indexes=(7, 9))
+    assert retry_hint(replace(status, outcome="finished")).endswith(
+        f"see `maxwell why {job}` first; to continue, run `maxwell retry eval`"
+    )
+
+
 def test_details_rank_failures_and_give_bits_per_joule():
     failures, delays_ns = {"exit code 2": 1, "timeout": 5}, {"tokens": 10**9}
     status = batch(10**6, succeeded=4, failed=6, failures=failures, delays_ns=delays_ns)

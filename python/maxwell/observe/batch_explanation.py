@@ -76,6 +76,10 @@ def retry_hint(batch: Process) -> str:
     cause = batch.reason or "; ".join(failures[:3]) + ("; …" if failures[3:] else "")
     command = f"maxwell retry {shlex.quote(batch.name)}"
     first = "to continue, "
+    if "loop" in progress.failures:
+        indexes = progress.failed_indexes if len(failures) == 1 else ()
+        job = shlex.quote(member_name(batch.name, indexes[0])) if indexes else "JOB"
+        first = f"a loop may recur, so see `maxwell why {job}` first; {first}"
     if _DAILY_LIMIT in (cause, *failures):
         account = shlex.quote(batch.account)
         first += (
