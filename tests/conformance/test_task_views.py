@@ -53,6 +53,8 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
         why = home.request("why", "paid").splitlines()
         assert {"1 failed: exit code 1", "spent 0.04 USD of 0.05 USD"} <= set(why)
         assert any(line.startswith("per successful task: 0.04 USD and ") for line in why)
+        job_why = " ".join(home.request("why", "paid-1").split())
+        assert ("and cost 0.02 USD" in job_why, "of 0.05 USD" in job_why) == (True, False)
         assert why[-1].endswith("run `maxwell retry paid --total-spend-max 0.21USD`")
         assert home.cli("wait", "paid").err.splitlines()[-1] == f"maxwell: {why[-1]}"
         batch, gaps = retry(node, "paid", env, total_spend_max="0.21USD"), []

@@ -431,6 +431,12 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the process sets `spend_max` or `energy_max`."""
         return self.spend_max_microusd is not None or self.energy_max_uj is not None
 
+    @property
+    def own_spend_max_microusd(self) -> int | None:
+        """The limit on dollars, unless it only repeats the total of the job's batch."""
+        is_total = self.spend_max_microusd == self.total_spend_max_microusd
+        return None if is_total else self.spend_max_microusd
+
 
 class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The complete configuration of a fleet."""

@@ -123,7 +123,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     models: tuple[ModelBill, ...] = ()
     """Usage per model. A command's model calls also count in `requests` and `request_credits`."""
     spend_max_microusd: int | None = None
-    """The spend limit for model calls; None if unlimited."""
+    """The spend limit for model calls; None if unlimited, or limited only by a batch's total."""
     larger_purse: str = ""
     """If the command exited after a rejected model call, the options that would allow the call."""
     energy_max_uj: int | None = None

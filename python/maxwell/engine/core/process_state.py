@@ -625,7 +625,7 @@ class ProcessEntry:
             last_price_ppm=slot.price_ppm,
             metered_by=self.metered_by,
             models=self.models,
-            spend_max_microusd=self.config.spend_max_microusd,
+            spend_max_microusd=self.config.own_spend_max_microusd,
             energy_max_uj=self.config.energy_max_uj,
             prior=None if self.prior == NO_USAGE else self.prior,
             warnings=tuple(self.warnings),
