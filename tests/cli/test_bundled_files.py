@@ -126,12 +126,17 @@ def test_sdk_prints_header_directory(maxwell: Maxwell) -> None:
 def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
     listed = maxwell("examples").out
     assert [line.split()[0] for line in listed.splitlines()] == [
+        "agents/crowd.toml",
+        "agents/run.sh",
         *sorted(file.name for file in (REPOSITORY / "examples").glob("*.toml")),
         "race/agents.sh",
         "race/sweep.sh",
         "sandbox.py",
     ]
-    assert maxwell("examples", "mine").code == 0
+    copied = maxwell("examples", "mine")
+    assert copied.code == 0
+    command = " ".join(copied.err.split("`")[1].split()).replace("mine/", "examples/")
+    assert f"$ {command}\n" in (REPOSITORY / "README.md").read_text()
     assert (here / "mine/fleet/agent.py").is_file()
     (here / "mine/fleet.toml").write_text("my own")
     again = maxwell("examples", "mine")

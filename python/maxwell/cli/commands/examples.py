@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 from importlib.resources import files
 from pathlib import Path
@@ -32,19 +33,21 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
     chip design. Use --inputs to install them in the cache directory.
     """
     source = Path(str(files("maxwell"))).joinpath("examples").resolve()
-    fleets = sorted(source.glob("*.toml"))
     if directory is not None:
         write(source, directory)
         if not settings.quiet:
+            provider, fleet = (
+                shlex.quote(str(directory / "agents" / name))
+                for name in ("scripted_provider.py", "crowd.toml")
+            )
             print_note(
                 f"copied the examples to {directory}; "
-                f"try `maxwell run {directory / 'scientist.toml'}`"
+                f"try `python {provider} --requests-per-minute 600 maxwell run {fleet}`"
             )
     elif not inputs:
-        for fleet in fleets:
-            click.echo(f"{fleet.name:18} {headline(fleet)}")
-        for script in sorted([*source.glob("race/*.sh"), *source.glob("*.py")]):
-            click.echo(f"{script.relative_to(source)!s:18} {headline(script)}")
+        for pattern in ("agents/*.toml", "agents/*.sh", "*.toml", "race/*.sh", "*.py"):
+            for example in sorted(source.glob(pattern)):
+                click.echo(f"{example.relative_to(source)!s:18} {headline(example)}")
     if inputs:
         from maxwell.prepare.build_example_inputs import prepare
         from maxwell.util.cache_dir import cache_dir
