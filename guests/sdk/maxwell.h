@@ -61,10 +61,9 @@ extern "C" {
 #define MAXWELL_ENOENT 44   /* No such question, reward, model or order. */
 #define MAXWELL_ENOSYS 52   /* The node does not support the call. */
 #define MAXWELL_EPROTO 65    /* Invalid HTTP response or TLS certificate. */
-#define MAXWELL_ETIMEDOUT 73 /* The request timed out. */
 #define MAXWELL_EPERM 63    /* The claim does not match the order. */
 #define MAXWELL_EPIPE 64    /* The stream has ended, or no orders remain. */
-#define MAXWELL_ETIMEDOUT 73 /* The deadline of a question or order has passed. */
+#define MAXWELL_ETIMEDOUT 73 /* The deadline of a request, question or order has passed. */
 
 /* Maximum length of a maxwell_report line, in bytes. */
 #define MAXWELL_REPORT_BYTES_MAX 4096u

@@ -1,8 +1,9 @@
 """Experiments that compare Maxwell's auction with schedulers that ignore the value of work.
 
-`scientist_vs_leech` runs productive guests (scientists) and wasteful ones (leeches) under each
-scheduler and compares verified results per joule. `leech_sweep` repeats it over leech counts and
-seeds. Both run real guests on the local machine.
+The function `scientist_vs_leech`, in `scheduler_comparison`, runs productive guests (scientists)
+and wasteful ones (leeches) under each scheduler and compares verified results per joule. The
+function `leech_sweep`, in `scheduler_comparison_sweep`, repeats it over leech counts and seeds.
+Both run real guests on the local machine.
 
 Baseline guests report results through a Wasm ring buffer that is read ten times per second, because
 a Python host function would slow them down. The quota baseline uses cgroup bandwidth control where
