@@ -9,21 +9,33 @@ DIRECTORY holds, at any depth, mini-swe-agent's `*.traj.json` files with their
 Tasks are split into two halves by a hash of their name. Change the detector only on the evidence of
 the `tuning` half. Exits with 1 if more than 0.5 % of successful runs are flagged, or if fewer than
 95 % of spliced loops are caught within 12 repeated steps.
+
+DIRECTORY may also hold a clone of sola-st/llm-agents-study (MIT licence; arXiv:2506.18824). Its 100
+runs of OpenHands and RepairAgent are scored separately, with the `held-out` half. They are logs, so
+each is rebuilt as one conversation of tool calls. Outcomes come from `rq1/*_iterations.csv`, which
+omits 20 runs.
+
+A run is `flagged` if it gets a warning, and `runaway` if `--on-loop stop` would end it. `saved`
+counts the steps, one for each request, that would then not be sent. The replay never waits between
+steps, so it also stops loops that were too slow to be stopped when they were recorded.
 """
 
 from __future__ import annotations
 
 import argparse
+import ast
 import csv
 import json
 import random
+import re
 import threading
 import uuid
 import zlib
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from datetime import UTC, datetime
+from functools import partial
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -42,7 +54,7 @@ from maxwell.records.model_bill import CallRecord
 from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Callable, Generator, Iterable, Iterator
 
     from maxwell.records.model_bill import CallStep
 
@@ -56,12 +68,15 @@ NOISES = ("attempt counter", "bare counter", "timestamp", "request uuid", "bare 
 KINDS = (*CYCLES, *NOISES)
 KEYS = ("role", "content", "tool_calls", "tool_call_id")
 ANSWER = b'{"choices": [], "usage": {"prompt_tokens": 1, "completion_tokens": 1}}'
+OUTCOMES = {True: "successful", False: "failed", None: "unlabelled"}
+STUDY_AGENTS = {"openhands": "codeact", "repairagent": "repairagent"}
+"""The names under `trajectories`, and those of their tables of outcomes."""
 
 
 class Run(NamedTuple):
     """A recorded run."""
 
-    is_successful: bool
+    is_successful: bool | None
     messages: Messages
 
 
@@ -84,6 +99,37 @@ def read_runs(directory: Path, half: str) -> Iterator[Run]:
         for run in json.loads(path.read_bytes()):
             if is_in_half(run["task_id"]):
                 yield Run(run["reward"] == 1, as_sent(run["traj"]))
+
+
+def read_study(directory: Path) -> Iterator[Run]:
+    """Yields the runs of llm-agents-study."""
+    for agent, table in STUDY_AGENTS.items():
+        for summary in sorted(directory.rglob(f"rq1/{table}_iterations.csv")):
+            rows = csv.DictReader(summary.read_text().splitlines())
+            resolved = {row["instance_id"]: row["is_resolved"] == "True" for row in rows}
+            logs = summary.parents[1] / "trajectories" / agent / "parsed"
+            for path in sorted((logs / "thoughts_actions").iterdir()):
+                results = logs / "results_actions" / path.name
+                messages = _rebuild(path.read_text("utf-8"), results.read_text("utf-8"))
+                yield Run(resolved.get(path.stem), messages)
+
+
+def _rebuild(actions_log: str, results_log: str) -> Messages:
+    actions = re.split(r"(?m)^(?:Thought and Action at i|I)teration \d+: Thought=", actions_log)
+    results = re.split(r"(?m)^Result at iteration \d+: ", results_log)
+    messages: Messages = [{"role": "user", "content": "Fix the bug."}]
+    for number, (entry, result_entry) in enumerate(zip(actions[1:], results[1:], strict=True)):
+        thought, action = entry.removesuffix("\n---\n").split("; Action=", 1)
+        result, _ = re.split(r"; (?:Next action|Action at iteration\d+ ): ", result_entry)
+        fields = ast.literal_eval(action)
+        arguments = fields.get("arguments") or json.dumps(fields.get("args"))
+        function = {"name": fields.get("name"), "arguments": arguments}
+        call = {"id": f"call_{number}", "type": "function", "function": function}
+        messages += [
+            {"role": "assistant", "content": thought, "tool_calls": [call]},
+            {"role": "tool", "content": result, "tool_call_id": call["id"]},
+        ]
+    return messages
 
 
 def request_ends(messages: Messages) -> list[int]:
@@ -205,30 +251,34 @@ def real_gateway() -> Generator[Replay]:
         provider.shutdown()
 
 
-def score(runs: Iterator[Run], replay: Replay, *, counts_steps: bool) -> bool:
+def score(
+    title: str, runs: Iterable[Run], replay: Replay, *, counts_steps: bool, splices: bool
+) -> bool:
     """Prints how many runs of each kind were flagged; returns whether the targets are met."""
-    totals, flagged, runaways = Counter[str](), Counter[str](), Counter[str]()
+    totals, flagged, runaways, steps, saved = (Counter[str]() for _ in range(5))
     rng = random.Random(0)  # noqa: S311
 
     def count(messages: Messages, first: int, *rows: str) -> None:
         records = replay(with_step_counter(messages) if counts_steps else messages)[first:]
-        loops = [record.loop for record in records if record.loop]
+        stops = [at for at, record in enumerate(records) if record.loop and record.loop.is_runaway]
         for row in rows:
             totals[row] += 1
-            flagged[row] += bool(loops)
-            runaways[row] += any(loop.is_runaway for loop in loops)
+            flagged[row] += any(record.loop for record in records)
+            runaways[row] += bool(stops)
+            steps[row] += len(records)
+            saved[row] += len(records) - stops[0] if stops else 0
 
     for run in filter(lambda run: run.messages, runs):
-        count(run.messages, 0, "successful" if run.is_successful else "failed")
+        count(run.messages, 0, OUTCOMES[run.is_successful], "all recorded")
         kind = KINDS[totals["spliced"] % len(KINDS)]
-        if run.is_successful and (spliced := splice(run.messages, kind, rng)):
+        if splices and run.is_successful and (spliced := splice(run.messages, kind, rng)):
             count(spliced, -REPEATS, "spliced", kind)
-    print(f"{'':16}{'runs':>6}{'flagged':>9}{'runaway':>9}")
-    for row in ("successful", "failed", "spliced", *KINDS):
-        print(f"{row:16}{totals[row]:6}{flagged[row]:9}{runaways[row]:9}")
-    return (
-        flagged["successful"] <= 0.005 * totals["successful"]
-        and flagged["spliced"] >= 0.95 * totals["spliced"] > 0
+    print(f"{title:16}{'runs':>9}{'flagged':>9}{'runaway':>9}{'steps':>9}{'saved':>9}")
+    for row in filter(totals.get, (*OUTCOMES.values(), "all recorded", "spliced", *KINDS)):
+        cells = (column[row] for column in (totals, flagged, runaways, steps, saved))
+        print(f"{row:16}{''.join(f'{cell:9}' for cell in cells)}")
+    return flagged["successful"] <= 0.005 * totals["successful"] and (
+        not splices or flagged["spliced"] >= 0.95 * totals["spliced"] > 0
     )
 
 
@@ -245,10 +295,12 @@ def main() -> None:
     if not options.directory.is_dir():
         parser.error(f"not a directory: {options.directory}")
     runs = read_runs(options.directory, options.half)
-    if options.in_process:
-        raise SystemExit(not score(runs, replay_in_process, counts_steps=options.step_counter))
-    with real_gateway() as replay:
-        is_met = score(runs, replay, counts_steps=options.step_counter)
+    with nullcontext(replay_in_process) if options.in_process else real_gateway() as replay:
+        scored = partial(score, replay=replay, counts_steps=options.step_counter)
+        is_met = scored(options.half, runs, splices=True)
+        if options.half == "held-out" and (study := list(read_study(options.directory))):
+            print()
+            is_met &= scored("llm-agents-study", study, splices=False)
     raise SystemExit(not is_met)
 
 
