@@ -107,7 +107,7 @@ def test_commands(box):
     assert not box.commands.kill(first.pid)
     with refused("nowhere", InvalidArgumentException):
         box.commands.run("true", cwd="nowhere")
-    with refused("unknown user", AuthenticationException):
+    with refused("unknown user .*stranger", AuthenticationException):
         box.commands.run("true", user="stranger")
 
 

@@ -240,8 +240,12 @@ def command(
 
     if (tls_cert is None) != (tls_key is None):
         raise click.UsageError("--tls-cert and --tls-key must be used together")
-    if tls_cert is not None and http_address is None and ":" not in (e2b_address or ""):
-        raise click.UsageError("--tls-cert requires --http, or --e2b with a host")
+    e2b_host = (e2b_address or "").rpartition(":")[:2]
+    is_e2b_remote = e2b_host[1] and e2b_host[0].lower() not in {"127.0.0.1", "localhost"}
+    if tls_cert is not None and http_address is None and not is_e2b_remote:
+        raise click.UsageError(
+            "--tls-cert requires --http, or --e2b with a host for remote clients"
+        )
     if allow_tenant_builds and e2b_address is None:
         raise click.UsageError("--allow-tenant-builds requires --e2b")
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())

@@ -13,7 +13,7 @@ from maxwell.daemon.e2b.errors import E2bError, invalid
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-BODY_BYTES_MAX: Final = 64 << 20
+BODY_BYTES_MAX: Final = 16 << 20
 """Commands receive their input in one message."""
 CONTROL_BYTES_MAX: Final = 4 << 20
 

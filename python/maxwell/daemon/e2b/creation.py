@@ -85,6 +85,8 @@ class SandboxFactory:
             api.Submitted, "POST", "/processes", self._submission(name, body, template)
         )
         sandbox = await find_sandbox(caller.node, name)
+        if sandbox.is_paused:
+            return sandbox  # An earlier request with this key created it.
         try:
             await _prepare(sandbox, template)
             on_timeout = "pause" if body.auto_pause else "kill"

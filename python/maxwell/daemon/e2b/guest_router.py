@@ -19,7 +19,7 @@ from maxwell.daemon.e2b.bodies import read_integer
 from maxwell.daemon.e2b.connect_rpc import STREAM_TYPE, Call, MessageStream, end_of_stream
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
 from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT, Interpreters
-from maxwell.daemon.e2b.port_proxy import PortProxy, connect_port
+from maxwell.daemon.e2b.port_proxy import PortProxy, await_port
 from maxwell.daemon.e2b.processes import ProcessService
 from maxwell.daemon.e2b.sandbox import ID_PATTERN, NotFound, find_sandbox, list_sandboxes
 from maxwell.daemon.e2b.watchers import WatchService
@@ -146,7 +146,7 @@ class GuestRouter:
         if port == INTERPRETER_PORT:
             return PortProxy(sandbox, port, await self._interpreters.connect(sandbox))
         if port != GUEST_PORT:
-            return PortProxy(sandbox, port, await connect_port(sandbox, port))
+            return PortProxy(sandbox, port, await await_port(sandbox, port))
         if "proto" in request.headers.get("content-type", "") and target[1] != "/files":
             raise unsupported("Protocol Buffers messages", "use Connect's JSON encoding")
         match target:

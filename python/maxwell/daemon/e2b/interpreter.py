@@ -15,6 +15,7 @@ from maxwell.daemon.e2b.guest_commands import INTERPRETER_TAG, output_of, start_
 from maxwell.daemon.e2b.node_calls import successful
 from maxwell.daemon.e2b.port_proxy import PortClosed, connect_port
 from maxwell.daemon.e2b.template_store import DEFAULT_USER, INTERPRETER
+from maxwell.daemon.http.job_access import START_TIMEOUT_S
 from maxwell.vm.spec import GUEST_RUNTIME
 
 if TYPE_CHECKING:
@@ -42,7 +43,11 @@ class Interpreters:
             with suppress(PortClosed):
                 return await connect_port(sandbox, INTERPRETER_PORT)
             await asyncio.gather(*(_copy(sandbox, name) for name in _SOURCES))
-            await _start(sandbox)
+            try:
+                await asyncio.wait_for(_start(sandbox), START_TIMEOUT_S)
+            except TimeoutError:
+                message = f"the sandbox's python3 did not start within {START_TIMEOUT_S} s"
+                raise E2bError(HTTPStatus.GATEWAY_TIMEOUT, message) from None
         return await connect_port(sandbox, INTERPRETER_PORT)
 
 

@@ -20,6 +20,10 @@ if TYPE_CHECKING:
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.http.internal_request import InternalRequest
 
+PORT_WAIT_S: Final = 3
+RESUMED_WAIT_S: Final = 10
+"""The wait of a request that has resumed its sandbox."""
+_RETRY_S: Final = 0.5
 _HEAD_BYTES_MAX: Final = 256 << 10
 _HOP_HEADERS: Final = frozenset({b"connection", b"keep-alive", b"upgrade", b"expect", b"te"})
 _OWN_HEADERS: Final = frozenset({b"x-api-key", b"x-access-token", b"e2b-traffic-access-token"})
@@ -43,6 +47,17 @@ async def connect_port(sandbox: Sandbox, port: int) -> InternalRequest:
         if (error.status, error.node_code) == (HTTPStatus.BAD_GATEWAY, "MX2005"):
             raise PortClosed(port) from None
         raise
+
+
+async def await_port(sandbox: Sandbox, port: int) -> InternalRequest:
+    """Like `connect_port`, but waits briefly for a server that is still starting."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + (RESUMED_WAIT_S if sandbox.is_paused else PORT_WAIT_S)
+    while loop.time() < deadline_s:
+        with suppress(PortClosed):
+            return await connect_port(sandbox, port)
+        await asyncio.sleep(_RETRY_S)
+    return await connect_port(sandbox, port)
 
 
 def forwarded_headers(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 import h11
 
 from maxwell.daemon.e2b.errors import as_e2b_error
-from maxwell.daemon.e2b.port_proxy import connect_port, forwarded_headers
+from maxwell.daemon.e2b.port_proxy import await_port, forwarded_headers
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ async def _open(
     sandbox, port = await route(scope)
     headers = forwarded_headers(request.headers, sandbox, port)
     head = h11.Request(method=request.method, target=request.target, headers=headers)
-    connection = await connect_port(sandbox, port)
+    connection = await await_port(sandbox, port)
     await connection.write(h11.Connection(h11.CLIENT).send(head))
     return connection
 

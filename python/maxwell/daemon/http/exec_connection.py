@@ -82,6 +82,7 @@ class ExecConnection:
         writer: asyncio.StreamWriter,
         command: bytes,
         job: str = "JOB",
+        user: str = "",
     ) -> None:
         self.exit_code: int | None = None
         self.is_stdin_open = True
@@ -90,7 +91,7 @@ class ExecConnection:
         self.has_timed_out = False
         self._is_probing = command.startswith(_PROBE)
         self._writer = writer
-        self._job = job
+        self._job, self._user = job, user
         self._output: deque[tuple[int, bytearray]] = deque()
         self._output_bytes = 0
         self._credit_bytes = WINDOW_BYTES
@@ -206,7 +207,7 @@ class ExecConnection:
         if kind == Kind.STARTED and self.pid is None and stream & ~_IS_TERMINAL:
             self.pid, self.is_terminal = stream & ~_IS_TERMINAL, stream >= _IS_TERMINAL
             self._readable.set()
-        elif kind == Kind.REFUSED and stream < len(refusals := _refusals(self._job)):
+        elif kind == Kind.REFUSED and stream < len(refusals := _refusals(self._job, self._user)):
             raise refusals[stream]
         elif kind == Kind.DATA and stream in {STDOUT, STDERR} and payload:
             self._queue_output(stream, payload)
@@ -259,11 +260,11 @@ class ExecConnection:
         self.close()
 
 
-def _refusals(job: str) -> list[MaxwellError]:
+def _refusals(job: str, user: str) -> list[MaxwellError]:
     """Returns the error for each reason in a REFUSED frame."""
     return [
         ConfigError(
-            f"unknown user or group in {job!r}",
+            f"unknown user or group {user!r} in {job!r}",
             code="MX1001",
             hint="use a number, or a name from the job's /etc/passwd and /etc/group",
         ),

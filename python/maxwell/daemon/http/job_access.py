@@ -68,13 +68,19 @@ class JobAccess:
         stack.callback(await self._slots.acquire(pool, job))
 
     async def enter(
-        self, request: Request, feature: Feature, pool: Pool, frames: bytes, stack: ExitStack
+        self,
+        request: Request,
+        feature: Feature,
+        pool: Pool,
+        frames: bytes,
+        stack: ExitStack,
+        user: str = "",
     ) -> ExecConnection:
         """Sends `frames` to a new exec server in the request's job, until `stack` is closed."""
         name: str = request.path_params["name"]
         await self.reserve(name, feature, pool, stack)
         job = await self.connect(name, feature)
-        connection = ExecConnection(job.reader, job.writer, frames, name)
+        connection = ExecConnection(job.reader, job.writer, frames, name, user)
         stack.callback(connection.close)
         return connection
 

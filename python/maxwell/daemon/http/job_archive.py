@@ -54,5 +54,5 @@ class ArchiveService:
         modes = [f"{verb}-{flag}" for flag in ("file", "follow", "rename") if query.flag(flag)]
         mode, user = modes[0] if modes else verb, query.string("user") or ""
         command = tool_command("archive", mode, path_parameter(request), user=user)
-        connection = await self._access.enter(request, "cp", TRANSFERS, command, stack)
+        connection = await self._access.enter(request, "cp", TRANSFERS, command, stack, user)
         return AgentTool(request, connection, stack)

@@ -61,7 +61,7 @@ class ExecService:
             stack.callback(job.writer.close)
             if await request.is_disconnected():
                 raise NodeError("the client disconnected while the job was starting")
-            connection = ExecConnection(job.reader, job.writer, command, name)
+            connection = ExecConnection(job.reader, job.writer, command, name, body.user)
             session = ExecSession(connection, body, first_input)
             stack.callback(session.close)
             key = job.process.pid, session.id

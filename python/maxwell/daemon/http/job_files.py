@@ -109,7 +109,9 @@ class FileService:
             raise ConfigError("owner: cannot be used with user", code="MX1009")
         owner = ("owner", actor.owner) if actor.owner else ()
         command = tool_command("file", *owner, *words, user=actor.user)
-        connection = await self._access.enter(request, "file access", pool, command, stack)
+        connection = await self._access.enter(
+            request, "file access", pool, command, stack, actor.user
+        )
         return AgentTool(request, connection, stack)
 
 
