@@ -237,3 +237,15 @@ async def test_job_that_waits_for_a_restart_is_not_restored_to_its_last_attempt(
     assert stored_rows(world)["job"].state == "waiting"
     await drain(a, on=False)
     await world.running(job, 2)
+
+
+@simulated
+async def test_clock_that_steps_back_during_a_restart_does_not_lengthen_a_delay(world):
+    (a,) = await world.cluster("a", is_member=False)
+    await asyncio.sleep(100)
+    job = await world.submit(a, "job", IDLE, start_after="10 s")
+    await a.stop()
+    a.clock.step(-7_200)
+    await a.start()
+    await asyncio.sleep(15)
+    assert len(job.attempts) == 1

@@ -165,7 +165,8 @@ class SubmissionManager:
         # Suspended VMs take back their balances before other jobs draw on the same accounts.
         for number, row in sorted(waiting.items(), key=lambda item: not item[1].continuation):
             wait_ns = max(0, int((row.due_s - self._engine.clock.source.wall_s()) * 1e9))
-            config = replace(row.config, start_after_ns=wait_ns)
+            # The row has the delay that was left, which a clock step must not lengthen.
+            config = replace(row.config, start_after_ns=min(wait_ns, row.config.start_after_ns))
             request = messages.Submit(
                 id="",
                 processes=(config,),

@@ -256,9 +256,11 @@ class PersistentState:
     def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
         """Stages a new or modified process for the next commit."""
         self._unsaved.pop(entry.number, None)
-        wait_ns = entry.config.start_after_ns - now_ns
+        config = entry.config
+        if (wait_ns := config.start_after_ns - now_ns) > 0:
+            config = msgspec.structs.replace(config, start_after_ns=wait_ns)
         self.processes[entry.number] = ProcessRow(
-            config=entry.config,
+            config=config,
             digest=entry.admitted.digest,
             admission_credits=entry.admitted.admission_credits,
             folder=entry.folder,
