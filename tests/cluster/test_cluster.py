@@ -28,7 +28,7 @@ def test_a_job_is_reached_from_every_node(members: Members) -> None:
     for client in (a, b, c):
         process = client.process(submitted.name)
         assert list(process.logs()) == ["hello, world"]
-        assert process.why().startswith(f"{submitted.name}: finished at ")
+        assert process.why().startswith(f"{submitted.name}: finished after ")
         assert process.info().exit_code == 0
         assert submitted.name in {found.name for found in client.processes(ended=True)}
 

@@ -287,7 +287,7 @@ def test_timeout_pauses_and_then_kills(node, options):
     sandbox = Sandbox.create(timeout=3_600, **options)
     command = sandbox.commands.run("sleep 1000", background=True, **PATIENT)
     sandbox.set_timeout(0)
-    with refused("was not found", TimeoutException):
+    with refused("was not found: reached its timeout", TimeoutException):
         command.wait()
     await_true("it has exited", lambda: job_of(node, sandbox).cause == "timeout")
     assert not sandbox.kill()

@@ -35,9 +35,16 @@ COST_LABELS: Final = {
 
 
 def explanation_view(
-    explanation: Explanation, *, width: int, dollars: DollarBreakdown | None = None
+    explanation: Explanation,
+    *,
+    width: int,
+    dollars: DollarBreakdown | None = None,
+    is_on_node: bool = False,
 ) -> RenderableType:
-    """Renders an explanation for a terminal of `width` columns."""
+    """Renders an explanation for a terminal of `width` columns.
+
+    A node's clock started long before the job, so there the title gives the job's age.
+    """
     from rich.console import Group
     from rich.padding import Padding
     from rich.text import Text
@@ -48,7 +55,9 @@ def explanation_view(
             (explanation.process, "bold"),
             ": ",
             (outcome_label(explanation), f"bold {style}"),
-            f" at {format_elapsed(explanation.died_ns)}",
+            f" after {format_elapsed(explanation.lived_ns)}"
+            if is_on_node
+            else f" at {format_elapsed(explanation.died_ns)}",
         )
     ]
     if reason := shown_reason(explanation):

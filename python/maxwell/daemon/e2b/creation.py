@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import secrets
 from contextlib import closing, suppress
@@ -17,7 +16,7 @@ from maxwell.api.exec_models import ExecRequest
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.guest_commands import AGENT, guest_path, run_command, start_command
 from maxwell.daemon.e2b.network import NetworkRules, allowed_hosts
-from maxwell.daemon.e2b.sandbox import LABEL, NotFound, Record, find_sandbox, new_id
+from maxwell.daemon.e2b.sandbox import LABEL, NotFound, Record, exit_of, find_sandbox, new_id
 from maxwell.daemon.e2b.template_store import BASE, DEFAULT_USER
 from maxwell.daemon.http.job_access import START_TIMEOUT_S
 from maxwell.daemon.http.responses import encode
@@ -34,7 +33,6 @@ TIMEOUT_S: Final = 300
 METADATA_BYTES_MAX: Final = 8 << 10
 READY_TIMEOUT_S: Final = 300
 _UNTIL_READY: Final = 'until "$0" -l -c "$1"; do sleep 0.2; done'
-_EXIT_WAIT_S: Final = 15
 
 Seconds: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TIMEOUT_S_MAX)]
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=1 << 24)]
@@ -135,9 +133,7 @@ class SandboxFactory:
 async def kill_sandbox(sandbox: Sandbox, reason: str = "requested by its client") -> None:
     """Kills a sandbox, and waits briefly until it no longer counts towards a grant's limits."""
     await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/kill", api.Kill(reason=reason))
-    with suppress(TimeoutError, E2bError):
-        async with asyncio.timeout(_EXIT_WAIT_S):
-            await sandbox.node.ask(api.Process, "GET", f"{sandbox.path}/wait")
+    await exit_of(sandbox.node, sandbox.id)
 
 
 def _check_features(body: NewSandbox) -> None:
@@ -182,9 +178,12 @@ async def _abandon(sandbox: Sandbox, error: Exception) -> Exception:
     """Kills a sandbox that did not become ready, and returns the error to report."""
     try:
         job = (await find_sandbox(sandbox.node, sandbox.id)).job
-    except NotFound as ended:
-        reason = ended.message.partition(": ")[2] or "it was killed"
-        return E2bError(HTTPStatus.INTERNAL_SERVER_ERROR, f"the sandbox failed to start: {reason}")
+    except NotFound:
+        ended = await exit_of(sandbox.node, sandbox.id)
+        is_broke = ended is not None and ended.outcome == "bankrupt"
+        status = HTTPStatus.PAYMENT_REQUIRED if is_broke else HTTPStatus.INTERNAL_SERVER_ERROR
+        reason = "it was killed" if ended is None else ended.reason
+        return E2bError(status, f"the sandbox failed to start: {reason}")
     with suppress(E2bError):
         await kill_sandbox(sandbox, "it did not become ready")
     if job.state == "pending":

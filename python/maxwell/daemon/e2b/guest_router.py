@@ -21,7 +21,7 @@ from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupport
 from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT, Interpreters
 from maxwell.daemon.e2b.port_proxy import PortProxy, await_port
 from maxwell.daemon.e2b.processes import ProcessService
-from maxwell.daemon.e2b.sandbox import ID_PATTERN, NotFound, find_sandbox, list_sandboxes
+from maxwell.daemon.e2b.sandbox import ID_PATTERN, NotFound, exit_of, find_sandbox, list_sandboxes
 from maxwell.daemon.e2b.watchers import WatchService
 from maxwell.daemon.http.responses import json_response
 
@@ -170,12 +170,19 @@ class GuestRouter:
         if error.node_code.startswith("MX20") or error.status == HTTPStatus.BAD_GATEWAY:
             try:
                 await self._find(sandbox_id)
-            except NotFound as ended:
-                message = f"{ended.message}; the sandbox was killed or reached its end of life"
-                return E2bError(HTTPStatus.BAD_GATEWAY, message)
+            except NotFound:
+                return _ended_error(sandbox_id, await exit_of(self._node, sandbox_id))
             except E2bError:
                 pass
         return error
+
+
+def _ended_error(sandbox_id: str, job: api.Process | None) -> E2bError:
+    if job is None or job.cause == "node_shutdown":
+        message = f"sandbox {sandbox_id} was interrupted; if its node restarts, connect to it again"
+        return E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message)
+    reason = f"{job.reason}; the sandbox was killed or reached its end of life"
+    return E2bError(HTTPStatus.BAD_GATEWAY, NotFound(sandbox_id, reason).message)
 
 
 async def _require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import hmac
 import re
@@ -16,6 +17,7 @@ from maxwell.api import models as api
 from maxwell.api.missing_nodes import MISSING_NODES_HEADER, describe_missing
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.node_calls import successful
+from maxwell.errors import MaxwellError
 from maxwell.grants.job_names import qualified_name, unqualified_name
 
 if TYPE_CHECKING:
@@ -25,6 +27,7 @@ LABEL: Final = "e2b"
 ID_PATTERN: Final = r"[a-z2-7]{24}(?:[0-9a-f]{16})?"
 """The job's name: a random part, followed by the ID of a tenant's grant."""
 _RANDOM_LENGTH: Final = 24
+_EXIT_WAIT_S: Final = 15
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -104,6 +107,14 @@ async def find_sandbox(node: NodeCalls, sandbox_id: str) -> Sandbox:
     if (sandbox := sandbox_of(node, job)) is None:
         raise NotFound(sandbox_id, job.reason or "")
     return sandbox
+
+
+async def exit_of(node: NodeCalls, sandbox_id: str) -> api.Process | None:
+    """Returns the final status of a sandbox that is exiting, unless that takes long."""
+    with suppress(TimeoutError, MaxwellError, E2bError):
+        async with asyncio.timeout(_EXIT_WAIT_S):
+            return await node.ask(api.Process, "GET", f"{_job_path(node, sandbox_id)}/wait")
+    return None
 
 
 async def list_sandboxes(node: NodeCalls) -> list[Sandbox]:

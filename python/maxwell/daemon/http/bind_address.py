@@ -1,4 +1,4 @@
-"""Parses and binds the address given to `maxwell up --http ADDRESS`."""
+"""Parses and binds the address given to `maxwell up --http` or `--e2b`."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def parse_bind_address(text: str) -> BindAddress:
     if text.isascii() and text.removeprefix(":").isdecimal():
         return BindAddress(WILDCARD_HOST, _port(text, text.removeprefix(":")))
     if "//" in text or "/" in text:
-        raise _invalid_address(text, "omit the scheme and path, as in 0.0.0.0:7654")
+        raise _invalid_address(text, "omit the scheme and path, as in HOST:PORT")
     host, colon, port = text.rpartition(":")
     if text.endswith("]") or not colon:
         host, port = text, str(PORT)
@@ -93,7 +93,7 @@ def listen(bind_address: BindAddress) -> socket.socket:
             raise
     except OSError as error:
         raise ConfigError(
-            f"--http: failed to listen on {bind_address}: {error.strerror or error}",
+            f"failed to listen on {bind_address}: {error.strerror or error}",
             hint=_bind_error_hint(error),
         ) from error
     return listening
@@ -128,4 +128,4 @@ def _is_wildcard(host: str) -> bool:
 
 
 def _invalid_address(text: str, hint: str) -> ConfigError:
-    return ConfigError(f"--http: invalid listen address {text[:80]!r}", hint=hint)
+    return ConfigError(f"invalid listen address {text[:80]!r}", hint=hint)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _BLOCKING_CAUSES: Final = frozenset({"spend_max", "budget_exhausted", "provider_credit"})
 TOTAL_WAIT: Final = "leaving the rest of --total-spend-max to the jobs that are running"
 COST_WAIT: Final = (
-    "starting further jobs as tasks finish and show their cost; a lower --spend-max starts more"
+    "starting a few jobs until their cost is known; a --spend-max for each job starts more at once"
 )
 _ASSUMED_COST_MICROUSD: Final = 1_000_000
 """What a task may cost before any has ended: about twice the mean of recorded SWE-bench runs."""
@@ -77,7 +77,7 @@ def total_exhausted(
     )
     reason = (
         f"it has spent {format_cost(spent_microusd)} of --total-spend-max {format_cost(limit)}, "
-        f"and a task costs about {format_cost(task)}"
+        f"and a task costs about {format_cost(task)}, including failed attempts"
     )
     if withheld_microusd:
         reason += f"; {format_cost(withheld_microusd)} is withheld for its home node, which is down"

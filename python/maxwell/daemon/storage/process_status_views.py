@@ -182,7 +182,7 @@ def explain_process(
     explanation = explain_record(process.total, process.history)
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:
-        console.print(explanation_view(explanation, width=TEXT_WIDTH))
+        console.print(explanation_view(explanation, width=TEXT_WIDTH, is_on_node=True))
     restarted = (
         "It continued across a node restart. The totals cover all boots, but the samples and their "
         "times cover only the last.\n"
