@@ -16,13 +16,14 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 from e2b import Sandbox
-from harness import emit, parse_options
+from harness import emit, note, parse_options
 from harness.vms import process_tree
 from maxwell.client.temporary_node import LocalNode
 from maxwell.vm.kept_disks import disks_directory
@@ -68,7 +69,7 @@ def measure_overhead(node: SyncNode, directory: Path, runs: int, *, has_target: 
     )
 
 
-def use_sandbox(number: int) -> bool:
+def use_sandbox(node: SyncNode, number: int) -> bool:
     """Returns whether a sandbox did its work."""
     try:
         with Sandbox.create() as sandbox:
@@ -76,7 +77,9 @@ def use_sandbox(number: int) -> bool:
             sandbox.commands.run("sleep 1000", background=True)
             return sandbox.commands.run("cat number").stdout == str(number)
     except Exception as error:
-        print(f"sandbox {number}: {error!r}", file=sys.stderr)
+        note(f"sandbox {number}: {error!r}")
+        if oldest := max(node.processes(), key=lambda job: job.age_ms, default=None):
+            note(f"the oldest job: {oldest}")
         return False
 
 
@@ -88,7 +91,7 @@ def measure_churn(node: SyncNode, state: Path, count: int) -> None:
     processes, files = set(process_tree(os.getpid())), disks(state)
     before_s = time.perf_counter()
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        failures = count - sum(pool.map(use_sandbox, range(count)))
+        failures = count - sum(pool.map(partial(use_sandbox, node), range(count)))
     rate = count / (time.perf_counter() - before_s) * 60
     deadline_s = time.monotonic() + SETTLE_S
     while (extra := len(process_tree(os.getpid())) - len(processes)) > 0:
