@@ -120,7 +120,7 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         task_rows=[],
         retry_submission="",
     )
-    workload: Any = Stub(vm=None)
+    workload: Any = Stub(vm=None, warnings=())
     with TemporaryDirectory() as folder, closing(Store(Path(folder, "node.db"))) as store:
         manager = batch_manager(crowd, agents, store)
         manager.add(config, workload, request)
