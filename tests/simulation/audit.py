@@ -62,7 +62,7 @@ class Audit:
             node.ledger.check({})
         except InternalError as error:
             self._world.fail("credits conserved", f"node {node.name}: {error}")
-        self._check_minting(node)
+        self.check_minting(node)
         self._check_offers(node)
         collected = totals.burned + node.ledger.commons_inflow()
         if collected > self._consumed_max[node]:
@@ -76,7 +76,7 @@ class Audit:
             if home is node:
                 self._check_spending(node, name, funds_uj - _worth(node, name))
 
-    def _check_minting(self, node):
+    def check_minting(self, node):
         ledger, cap_mw = node.ledger, node.daemon.engine.config.power_mw or 0
         if node.config.power_mw is None and node.config.budget_uj is None:
             cap_mw += rent_per_second(MEMORY_BYTES, PROCESSES_MAX) // 1_000 + 1

@@ -139,6 +139,7 @@ class Node:
             daemon.drain()
         if daemon.is_drained:
             daemon.shut_down()
+            self.world.audit.check_minting(self)  # An idle node pays out its income only now.
             self.note("has stopped")
             self._exit()
         else:
