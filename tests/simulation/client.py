@@ -66,13 +66,17 @@ class Client:
             raise NoReplyError(f"the response was cut short: {error}")
         return task.result()
 
-    async def tasks(self, batch, *, grant=""):
-        """Returns the table of a batch."""
-        request = requests.ApiRequest("GET", requests.tasks_path(batch), Task)
-        reply = await self._exchange(request, grant, TIMEOUT_S)
+    async def get(self, path, *, grant=""):
+        """Returns the body of a response that is not JSON."""
+        reply = await self._exchange(requests.ApiRequest("GET", path, bytes), grant, TIMEOUT_S)
         if reply.status >= requests.ERROR_STATUS_MIN:
             raise requests.decode_error(Address(host=self._node.name), reply)
-        return requests.decoder_of(Task).decode_lines(reply.content)
+        return reply.content
+
+    async def tasks(self, batch, *, grant=""):
+        """Returns the table of a batch."""
+        lines = await self.get(requests.tasks_path(batch), grant=grant)
+        return requests.decoder_of(Task).decode_lines(lines)
 
     async def accounts(self):
         return {account.name: account for account in await self.ask(requests.accounts())}

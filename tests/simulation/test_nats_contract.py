@@ -648,3 +648,18 @@ async def test_relay_ends_a_response_once_its_reader_leaves(nats, monkeypatch):
         for _ in range(3):
             assert await anext(chunks)
     await ended.wait()
+
+
+@pytest.mark.parametrize("size_bytes", [10, 3 << 20])
+@scenario
+async def test_relay_reports_a_response_that_breaks_off(nats, size_bytes):
+    async def failing(scope, receive, send):
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": bytes(size_bytes), "more_body": True})
+        raise NodeError("the node is stopping")
+
+    peer = await serve(nats, failing)
+    for method in ("GET", "POST"):
+        with pytest.raises(NodeError, match="broke off") as caught:
+            await peer.request("b", method, "/")
+        assert caught.value.code == "MX2031"

@@ -153,11 +153,15 @@ class ClusterLogs:
         chunks = self._opened.pop(attempt, None) or await self._open_remote(attempt, start)
         # A partial frame from a failed node would corrupt the next attempt's output.
         frames = None if self._query.format.as_text or start else FrameDecoder()
-        async for chunk in self._locator.stream_while_up(attempt.node, chunks):
-            if frames is None:
-                yield chunk
-            elif complete := b"".join(frame(*part) for part in frames.feed(chunk)):
-                yield complete
+        try:
+            async for chunk in self._locator.stream_while_up(attempt.node, chunks):
+                if frames is None:
+                    yield chunk
+                elif complete := b"".join(frame(*part) for part in frames.feed(chunk)):
+                    yield complete
+        except NodeError:
+            if not self._query.follow:  # For a follower, the attempt has ended with its node.
+                raise
 
     async def _open_remote(self, attempt: Attempt, start: int) -> AsyncIterator[bytes]:
         if attempt.node not in self._member.reconciler.members:

@@ -15,7 +15,7 @@ from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcess
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
 from maxwell.daemon.http.validation import read_json_body
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError
+from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -115,24 +115,32 @@ class JobLocator:
     async def stream_while_up(
         self, node: str, chunks: AsyncIterator[bytes], fallback: bytes = b""
     ) -> AsyncIterator[bytes]:
-        """Yields a peer's response until the peer goes down; yields `fallback` if none arrived."""
+        """Yields a peer's response, or `fallback` if the peer fails before any has arrived.
+
+        Raises:
+            NodeError: MX2031 if the peer fails at another time.
+        """
         node_down = asyncio.ensure_future(self._member.wait_until(lambda: not self.is_up(node)))
         next_chunk: asyncio.Future[bytes | None] | None = None
         try:
             while True:
                 next_chunk = asyncio.ensure_future(_next(chunks))
                 await asyncio.wait([next_chunk, node_down], return_when=asyncio.FIRST_COMPLETED)
-                chunk = next_chunk.result() if next_chunk.done() else None
-                if chunk is None:
+                if not next_chunk.done():
+                    raise NodeError(f"node {node} is not responding", code="MX2031")
+                if (chunk := next_chunk.result()) is None:
                     break
                 fallback = b""  # The fallback is no longer needed.
                 yield chunk
-            if fallback:
-                yield fallback
+        except NodeError:
+            if not fallback:
+                raise
         finally:
             node_down.cancel()
             if next_chunk is not None:
                 next_chunk.cancel()
+        if fallback:
+            yield fallback
 
     async def remote_job(self, request: Request) -> JobRow | None:
         """Returns the requested job's row if the job is on another node or has not started.

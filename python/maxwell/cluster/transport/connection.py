@@ -33,6 +33,7 @@ class Message(Protocol):
     """A received NATS message."""
 
     data: bytes
+    headers: dict[str, str] | None
 
     async def respond(self, data: bytes) -> None:
         """Replies to the sender."""
@@ -77,7 +78,14 @@ class Client(Protocol):
         """Returns a unique reply subject."""
         ...
 
-    async def request(self, subject: str, payload: bytes, *, timeout: float) -> Message:  # noqa: ASYNC109
+    async def request(
+        self,
+        subject: str,
+        payload: bytes,
+        *,
+        timeout: float,  # noqa: ASYNC109
+        headers: dict[str, str] | None = None,
+    ) -> Message:
         """Sends a request and waits for the reply."""
         ...
 

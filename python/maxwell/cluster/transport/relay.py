@@ -48,6 +48,8 @@ _STALLED: Final = b"stalled"
 _PING_SUFFIX: Final = ".ping"
 _PARTS_PATH: Final = "/v1/cluster/request-parts"
 """Takes a part of an encoded request by POST, and the last one by PUT. Older nodes answer 404."""
+_BROKEN: Final = {"Maxwell-Broken": "1"}
+"""The headers of the empty last chunk if the response is incomplete. Older nodes ignore them."""
 _NOTIFICATION: Final = b"\xc1"
 """The first byte of a notification, which MessagePack never uses."""
 
@@ -234,6 +236,8 @@ class Relay:
                     message = await subscription.next_msg(timeout=None)
                     is_stalled = True
                     await message.respond(b"")
+                    if message.headers == _BROKEN:
+                        raise NodeError(f"the response of node {node} broke off", code="MX2031")
                     if not message.data:
                         return
                     yield message.data
@@ -320,7 +324,7 @@ class _Responder:
         self._has_content = asyncio.Event()
         self._writable = asyncio.Event()
         self._writable.set()
-        self._is_done = False
+        self._is_done = self._is_broken = False
         self._disconnected = asyncio.Event()
         self._body_consumed = False
 
@@ -338,7 +342,7 @@ class _Responder:
             "scheme": "http",
         }
         app_task = asyncio.ensure_future(self._app(scope, self._receive, self._send))
-        app_task.add_done_callback(lambda _: self._finish())
+        app_task.add_done_callback(self._on_app_exit)
         try:
             await asyncio.wait(
                 [app_task], timeout=STREAM_AFTER_S if request.inbox else RESPONSE_TIMEOUT_S
@@ -354,7 +358,8 @@ class _Responder:
             head, content = self._head, bytes(self._content[:size])
             del self._content[:size]
             self._writable.set()
-            has_more = bool(self._content) or not (app_task.done() or self._is_done)
+            is_broken = self._is_broken and bool(self._inbox)
+            has_more = bool(self._content) or is_broken or not self._is_done
             head = RelayResponse(head.status, head.kind, content, has_more)
             await self._message.respond(_encode(head))
             if has_more:
@@ -390,10 +395,11 @@ class _Responder:
         A ping fails at once if the reader has left. A chunk that NATS lost still times out.
         """
         inbox, request = self._inbox, self._client.request
+        headers = _BROKEN if self._is_broken and not chunk else None
         if not self._request.answers_pings:
-            await request(inbox, chunk, timeout=ACK_TIMEOUT_S)
+            await request(inbox, chunk, timeout=ACK_TIMEOUT_S, headers=headers)
             return
-        ack = asyncio.ensure_future(request(inbox, chunk, timeout=STALL_MAX_S))
+        ack = asyncio.ensure_future(request(inbox, chunk, timeout=STALL_MAX_S, headers=headers))
         try:
             async with asyncio.timeout(ACK_TIMEOUT_S) as limit:
                 while not (await asyncio.wait([ack], timeout=PING_INTERVAL_S))[0]:
@@ -404,6 +410,11 @@ class _Responder:
             ack.result()
         finally:
             ack.cancel()
+
+    def _on_app_exit(self, task: asyncio.Future[None]) -> None:
+        has_failed = task.cancelled() or task.exception() is not None
+        self._is_broken = has_failed and self._response_started.is_set() and not self._is_done
+        self._finish()
 
     def _finish(self) -> None:
         self._is_done = True
