@@ -305,3 +305,17 @@ async def test_restart_waits_for_credits_that_another_job_will_return(world):
     script = Script((Compute(2),), exit_codes=(1, 0))
     job = await world.submit(a, "job", script, restart="on-failure", account="lab", funds="50 J")
     assert (await world.wait(job)).exit_code == 0
+
+
+@simulated
+async def test_restart_waits_for_a_reservation_that_no_row_shows_yet(world):
+    a, b, c = await remote_pair(world, "abc")
+    script, terms = Script((Compute(0.2), Sleep(20))), {"restart": "lost", "account": "lab"}
+    await drain(a)
+    async with drained(c):
+        jobs = [await world.submit(a, name, script, funds="50 J", **terms) for name in "xy"]
+        await asyncio.sleep(5)
+    b.crash()
+    await asyncio.sleep(60)
+    await b.start()
+    assert [(await world.wait(job)).exit_code for job in jobs] == [0, 0]

@@ -22,6 +22,7 @@ from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_att
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
+from maxwell.daemon.services.reservations import HOLDER
 from maxwell.errors import MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
@@ -340,12 +341,12 @@ class RemoteBilling:
         except MaxwellError as error:
             is_restart = row.state == "waiting" and row.fence and row.vm_checkpoint is None
             is_short = is_restart and error.code == INSUFFICIENT_FUNDS
-            if is_short and not await self._may_gain_credits(account):
+            if is_short and not await self._may_afford(account, row.funds):
                 reconciler.amend(row.name, row.id, _as_failed(row.fence, error))
             raise
 
-    async def _may_gain_credits(self, account: str) -> bool:
-        """Returns whether an account expects credits, or has jobs that may return some."""
+    async def _may_afford(self, account: str, credits: int) -> bool:
+        """Returns whether an account has or expects credits, or has jobs that may return some."""
         reconciler = self._member.reconciler
         if any(
             (row.grants or row.lives or row.state in ("reserved", "running"))
@@ -353,9 +354,15 @@ class RemoteBilling:
             for row in reconciler.unsettled.values()
         ):
             return True
+        # A new reservation is not in its job's row yet.
+        grants = (await self._engine.request(messages.ListGrants(), messages.GrantList)).grants
+        if any((one.holder, one.account) == (HOLDER, account) for one in grants):
+            return True
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
-        has_processes = any(item.name == account and item.processes for item in listing.accounts)
-        return has_processes or await self.expects_credits(account)
+        return any(
+            item.name == account and (item.processes or item.balance_credits >= credits)
+            for item in listing.accounts
+        ) or await self.expects_credits(account)
 
     def _add_grant(self, share: str, fence: int) -> Amendment:
         def change(row: JobRow) -> JobRow:
