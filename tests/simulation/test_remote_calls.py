@@ -271,5 +271,6 @@ async def test_unsent_call_of_a_cut_off_home_is_refused_once_the_limit_is_spent(
     await world.wait(await world.send(agent, via=b), via=b)
     world.nats.heal("a")
     await asyncio.sleep(10)
-    await world.wait(stranded)
+    (bill,) = (await world.wait(stranded)).models
+    assert (bill.calls, bill.failed, bill.refused) == (0, 0, 1)
     assert await spent_today(a) == {"default": 80_000}

@@ -466,7 +466,8 @@ class Gateway:
         for request, _ in list(self._uncommitted.values()):
             if isinstance(request, Reserve) and self.calls.is_overdrawn(request.id):
                 del self._uncommitted[request.id]
-                self._settle(request.id, msgspec.structs.replace(request.call, failed=True))
+                unsent = msgspec.structs.replace(request.call, failed=True, is_deferred=True)
+                self._settle(request.id, unsent)
                 self.calls.add(request)
 
     def _resume(self, request: Reserve) -> None:
