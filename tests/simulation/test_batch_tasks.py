@@ -309,3 +309,14 @@ async def test_restored_home_has_the_list_and_results_of_its_backup(world):
     assert await a.client.tasks("j") == before
     batch.scripts = {}
     assert (await retry(batch, a)).batch.succeeded == 3
+
+
+@simulated
+async def test_cancelled_task_is_explained(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = define(world, a, FAIL, 5, parallel=1, failures_max=2)
+    assert (await world.wait(await world.send(batch))).batch.cancelled == 3
+    with refused("MX2002", "'j-5' was cancelled before it started: 2 jobs failed in a row"):
+        await a.client.ask(requests.why("j-5"))
+    with refused("MX2002", "not found"):
+        await a.client.ask(requests.why("j-6"))

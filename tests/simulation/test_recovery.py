@@ -249,3 +249,17 @@ async def test_clock_that_steps_back_during_a_restart_does_not_lengthen_a_delay(
     await a.start()
     await asyncio.sleep(15)
     assert len(job.attempts) == 1
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated
+async def test_clock_that_steps_back_does_not_lengthen_the_delay_of_a_batch(world, restarts):
+    (a,) = await world.cluster("a", is_member=False)
+    batch = await world.submit(a, "batch", IDLE, start_after="10 s", count=2, parallel=2)
+    a.clock.step(-7_200)
+    if restarts:
+        await a.stop()
+        await a.start()
+    assert not batch.members
+    await asyncio.sleep(15)
+    assert len(batch.members) == 2

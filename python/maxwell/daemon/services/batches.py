@@ -82,6 +82,8 @@ class _Batch:
     """The state that `sync` last reported, without the template and the indexes."""
     credit_wait: str = ""
     """Why the next job waits for credits, in words; empty if it does not."""
+    starts_s: float | None = None
+    """When its start delay ends, in monotonic time; set when it is first needed."""
     held_from_s: float = 0
     held_until_s: float = 0
     """The latest period in which the call scheduler held its next job back, in monotonic time."""
@@ -102,6 +104,14 @@ class _Batch:
     @property
     def has_free_slot(self) -> bool:
         return len(self.cursor.active) < (self.config.parallel or 0)
+
+    def is_delayed(self, clock: Clock) -> bool:
+        """Returns whether the start delay is still running. A clock step does not lengthen it."""
+        if self.starts_s is None:
+            delay_s = 0 if self.cursor.last_index else self.config.start_after_ns / NS_PER_S
+            left_s = self.template.submitted_s + delay_s - clock.wall_s()
+            self.starts_s = clock.monotonic_s() + min(delay_s, left_s)
+        return clock.monotonic_s() < self.starts_s
 
     def hold(self, now_s: float) -> None:
         """Records that the next job waits for room at the model provider."""
@@ -246,6 +256,20 @@ class BatchManager:
                 code="MX2002",
                 hint=f"try again once it has started, or use the name of its batch, {owner}",
             )
+
+    def check_has_started(self, name: str) -> None:
+        """Raises MX2002 if `name` is a job that its finished batch has cancelled."""
+        owner, index = split_member_name(name)
+        status, record = self.finished.get(owner), self._persistent.tasks.record(owner)
+        if status is None or record is None or record.cursor is None:
+            return
+        for task in self.tasks.page(status, index - 1, 1):
+            if task.result.outcome == "cancelled":
+                raise NodeError(
+                    f"job {name!r} was cancelled before it started: {task.result.reason}",
+                    code="MX2002",
+                    hint=f"run `maxwell why {owner}` for details",
+                )
 
     # Lifecycle of a batch.
 
@@ -466,8 +490,7 @@ class BatchManager:
             batch.cursor.cancellation = Cancellation("killed", f"its grant {why}", "grant_ended")
             self._save(batch)
             return False
-        delay_s = config.start_after_ns / NS_PER_S
-        return not delay_s or self._clock.wall_s() >= batch.template.submitted_s + delay_s
+        return not batch.is_delayed(self._clock)
 
     def _take_index(self, batch: _Batch) -> None:
         cursor = batch.cursor

@@ -658,7 +658,8 @@ class RequestDispatcher:
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
             self.batches.check_is_process(name)
-            known = name in self._exited
+            if not (known := name in self._exited):
+                self.batches.check_has_started(name)
             raise NodeError(
                 f"process {name!r} has exited" if known else f"process {name!r} not found",
                 code="MX2002",
