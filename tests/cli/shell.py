@@ -79,7 +79,8 @@ def commands(page: str | Path) -> list[str]:
 
 def user_environment(binaries: Path, home: Path | None = None) -> dict[str, str]:
     """Returns an environment without Make's variables, optionally with a fresh home."""
-    excluded_prefixes = ("MAXWELL_", "MAKE", "PYTHON", "CARGO")
+    # pytest imports readline, which exports COLUMNS to its workers.
+    excluded_prefixes = ("MAXWELL_", "MAKE", "PYTHON", "CARGO", "COLUMNS")
     variables = {
         name: value for name, value in os.environ.items() if not name.startswith(excluded_prefixes)
     }
