@@ -136,6 +136,7 @@ def test_different_seeds_give_different_schedules(tmp_path: Path) -> None:
     assert len(digests) == 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_settles_first(tmp_path: Path, number: signal.Signals) -> None:
     """The signal is sent when the first line of progress shows that the run is under way."""
@@ -251,6 +252,7 @@ def test_samples_are_bundled() -> None:
     assert {path.stem for path in SAMPLES.glob("*.wasm")} >= {"hello", "scientist", "leech", "hog"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["a file", "a procfs directory"])
 def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) -> None:
     (tmp_path / "file").write_text("")

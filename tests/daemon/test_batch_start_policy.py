@@ -76,6 +76,7 @@ def test_jobs_whose_own_limits_fit_the_total_start_at_once():
     assert simulate([1] * 50, 100 * CENT, spend_max=2 * CENT)[1][0] == 50
 
 
+@pytest.mark.extended
 def test_calls_wait_for_reservations_far_above_their_cost(tmp_path):
     """Each call reserves 0.16 USD and costs 0.01 USD."""
     body = chat(prompt(399, output_tokens=900, latency_ms=50), max_tokens=16_000)[-1]

@@ -41,6 +41,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.extended
 def test_node_survives_a_job_that_called_a_model(tmp_path):
     argv = ["up", "--state", str(tmp_path), "--no-web-ui", "--cells", "1", "--budget", "1MJ"]
     daemon = subprocess.Popen([sys.executable, "-c", OCCUPY + CODE, *argv], env=environment())

@@ -30,6 +30,7 @@ def by_account(run_: Run) -> dict[str, int]:
     return sums
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", [1, 2])
 def test_equal_funds_share_equally(seed: int) -> None:
     fleet = [process(f"p{n}", SPIN, funds="20 J", horizon="5 J") for n in range(4)]
@@ -185,6 +186,7 @@ def test_unspent_credits_return_to_account() -> None:
     assert 0 <= income <= result.report.credits.commons
 
 
+@pytest.mark.extended
 def test_basic_income_is_paid_in_equal_parts(tmp_path: Path) -> None:
     result = run(
         [

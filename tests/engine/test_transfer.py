@@ -237,6 +237,7 @@ def test_zero_bid_restores_automatic_bidding(tmp_path: Path) -> None:
     assert 900_000 <= result["guest"].last_bid_ppm <= 1_000_000
 
 
+@pytest.mark.extended
 def test_price_is_the_mean_of_the_last_epoch(tmp_path: Path) -> None:
     """Without competition the price is 1,000,000 ppm; the guest exits with it / 10,000."""
     code = """(drop (call $sleep (i64.const 250000000)))

@@ -33,6 +33,7 @@ def workspace(
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
+@pytest.mark.extended
 def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
     result = workspace.confined(
         "--budget", "3 J", "--", sys.executable, "-S", "-c", RECORD_SIGTERMS
@@ -41,6 +42,7 @@ def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
     assert result.returncode == 120
 
 
+@pytest.mark.extended
 def test_orphans_are_killed_and_reported(workspace: Workspace) -> None:
     result = workspace.confined("--", "sh", "-c", "sleep 1000 & exit 4")
     assert result.returncode == 4
@@ -64,6 +66,7 @@ def test_exit_status_is_preserved(word: str, code: int, workspace: Workspace) ->
     assert result.bill.outcome == ("finished" if code >= 0 else "trapped")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("tree", ["grandchildren", "daemon"])
 def test_whole_tree_is_billed(tree: str, workspace: Workspace) -> None:
     """The tree's own CPU time is a lower bound, since sandbox overhead is billed too."""

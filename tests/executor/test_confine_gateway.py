@@ -40,6 +40,7 @@ def provider() -> Iterator[Provider]:
     server.server_close()
 
 
+@pytest.mark.extended
 def test_a_confined_program_reaches_its_provider_through_the_gateway(
     workspace: Workspace, provider: Provider
 ) -> None:

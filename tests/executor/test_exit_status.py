@@ -62,6 +62,7 @@ while True: pass
 """
 
 
+@pytest.mark.extended
 def test_low_budget_allows_graceful_exit() -> None:
     """The reserve is 160 ms of CPU time, which covers interpreter shutdown on a slow processor."""
     result = run(HANDLES_SIGTERM, budget="8 J")
@@ -131,6 +132,7 @@ def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
     assert not any(map(is_running, map(int, path.read_text().split())))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("power", ["2 W", "100 mW"])
 def test_command_runs_under_a_low_power_cap(power: str) -> None:
     result = run(BURN, budget=None, power=power, duration="1 s")

@@ -66,6 +66,7 @@ def test_module_that_does_not_fit_fails_alone(tmp_path: Path) -> None:
     assert advice(ONE_MODULE_KIB) in processes["trapped"]["reason"]
 
 
+@pytest.mark.extended
 def test_command_outlives_a_module_that_does_not_fit(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(
         '[node]\ncells = 1\n[[process]]\nname = "module"\nmodule = "samples:hello.wasm"\n'

@@ -86,6 +86,7 @@ def run_with_cell_killer(tmp_path: Path, killer: CellKiller, *, deterministic: b
     )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_killed_cell_loses_only_its_own_processes(tmp_path: Path, deterministic: bool) -> None:
     killer = CellKiller(3)
@@ -163,6 +164,7 @@ def test_guests_do_not_wait_for_abandoned_cells(
     assert result["late"].cause in {"start_failed", "supervisor_lost"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_killed_cell_conserves_staked_credits(tmp_path: Path, deterministic: bool) -> None:
     """Locked and unsettled stakes remain part of the lease when the cell dies."""

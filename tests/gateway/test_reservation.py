@@ -147,6 +147,7 @@ def test_project_default_tier_stays_within_the_limit():
     assert s.billed_microusd == s.invoice.total_microusd > 40_000
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("item", ["word" * 5_000, [12_345] * 5_000], ids=["text", "token-ids"])
 def test_embedding_batches_are_reserved_in_full(item):
     with session(50_000) as s, ThreadPoolExecutor(3) as pool:

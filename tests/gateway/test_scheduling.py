@@ -59,6 +59,7 @@ def share_used(crowd, name, until_s):
     return (crowd.limiter.used[name] - before) / (crowd.limiter.limits[name] * (until_s / 60 - 1))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_stream", [False, True])
 @pytest.mark.parametrize(
     ("style", "name", "limit", "options", "least"),
@@ -155,6 +156,7 @@ def test_stated_limit_holds_in_every_minute():
         assert 118 <= sum(start_s <= time_s < start_s + 60 for time_s, *_ in crowd.log) <= 134
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("few", "many"), [(("a", "a"), ("b", "b")), (("g1",), ("g2",)), (("a", "g1"), ("a", "g2"))]
 )
@@ -216,6 +218,7 @@ def test_client_with_a_short_timeout_keeps_its_place():
     assert all(agent.has_finished for agent in impatient)
 
 
+@pytest.mark.extended
 def test_expiring_caches_go_first(monkeypatch):
     def recomputed_tokens():
         crowd = Crowd(Limiter("anthropic", input_tokens=18_000))
@@ -268,6 +271,7 @@ def test_kept_slot_does_not_starve_others():
     assert max(waits(agents)) < 400
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("style", "limits"), [("anthropic", {"input_tokens": 100_000}), ("openai", {"tokens": 800_000})]
 )
@@ -282,6 +286,7 @@ def test_batch_starts_as_many_jobs_as_the_limit_carries(style, limits):
     assert durations_s[0] < 1.1 * durations_s[1]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("limits", "tokens", "within_s"),
     [({"tokens": 10**8}, 2_000, 15), ({}, 50, 15), ({}, 2_000, 240)],

@@ -74,6 +74,7 @@ def dense(k: int, n: int, *, shift: int = 16) -> ProofModel:
     return ProofModel((k,), (-8, 8), (table,), (op,), (weights,))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("k", "n", "shift", "batch", "openings", "security"),
     [

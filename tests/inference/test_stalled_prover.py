@@ -223,6 +223,7 @@ def audit_ns(tmp_path: Path, sums: bytes, name: str) -> list[int]:
     return [event.integer("cpu_ns") for event in result.events("inference")]
 
 
+@pytest.mark.extended
 def test_only_failed_audit_pays_for_new_secret(tmp_path: Path) -> None:
     """Deterministic mode bills estimates. Malformed sums incur a fee but no prover time."""
     sums, shapes = correct_sums(), ModelDimensions.of(network().proof_model)

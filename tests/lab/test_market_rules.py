@@ -31,6 +31,7 @@ def figures(found: Finding) -> dict[str, tuple[float | None, ...]]:
     return {row.name: row.figures for row in found.rows}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("elasticity", ELASTICITIES)
 def test_energy_follows_elasticity_unless_capped(elasticity: float) -> None:
     for is_capped, expected, near in ((True, 1.0, 0.01), (False, 2 ** (elasticity - 1), 0.1)):

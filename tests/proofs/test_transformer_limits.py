@@ -42,6 +42,7 @@ def random_shape(generator, family):
     }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seed", [n if n in QUICK_SEEDS else pytest.param(n, marks=pytest.mark.slow) for n in range(48)]
 )

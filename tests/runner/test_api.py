@@ -85,6 +85,7 @@ def test_setup_energy_is_reported_separately() -> None:
         assert virtual.run().record.setup_ns == 0
 
 
+@pytest.mark.extended
 def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None:
     from maxwell.config import single_module
     from maxwell.runner.fleet import run_fleet
@@ -203,6 +204,7 @@ def test_regex_and_python_resolvers(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert process.record.earned_credits == process.record.results // 2 * 3_000 > 0
 
 
+@pytest.mark.extended
 def test_kill_from_on_epoch() -> None:
     epochs: list[int] = []
 
@@ -222,6 +224,7 @@ def test_kill_from_on_epoch() -> None:
     assert len(epochs) == 10
 
 
+@pytest.mark.extended
 def test_kill_pending_process() -> None:
     """A process killed before its `start_after` time never runs and pays nothing."""
 
@@ -466,6 +469,7 @@ def test_run_in_thread_does_not_change_signal_handlers() -> None:
     assert signal.getsignal(signal.SIGINT) is before
 
 
+@pytest.mark.extended
 def test_concurrent_hypervisors_are_isolated() -> None:
     """Concurrent hypervisors share no state, so identical runs give identical reports."""
     from concurrent.futures import ThreadPoolExecutor

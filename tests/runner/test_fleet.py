@@ -59,6 +59,7 @@ def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     )
 
 
+@pytest.mark.extended
 def test_unproductive_processes_go_bankrupt(fleet: Run) -> None:
     assert fleet.outcomes == {
         "loop": "bankrupt",

@@ -181,6 +181,7 @@ def test_call_exceeding_default_budget_suggests_option(
     assert run(provider, code, budget=budget).bill.models[0].calls == 1
 
 
+@pytest.mark.extended
 def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     code = OPENAI + dedent("""
         from concurrent.futures import ThreadPoolExecutor
@@ -207,6 +208,7 @@ def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
+@pytest.mark.extended
 def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
@@ -222,6 +224,7 @@ def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
+@pytest.mark.extended
 def test_command_killed_during_call_is_charged_its_reservation(provider: Provider) -> None:
     code = OPENAI + dedent("""
         import os, signal
@@ -271,6 +274,7 @@ def test_energy_or_spend_limit_ends_the_run(
     assert provider.seen == []
 
 
+@pytest.mark.extended
 def test_retrying_after_exhaustion_is_terminated(
     provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -289,6 +293,7 @@ def test_retrying_after_exhaustion_is_terminated(
     assert 9 <= done.bill.models[0].calls <= 10
 
 
+@pytest.mark.extended
 def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
@@ -331,6 +336,7 @@ def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
+@pytest.mark.extended
 def test_command_pauses_while_energy_is_reserved(provider: Provider, tmp_path: Path) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     # The call reserves 16,000 tokens and uses 500, leaving 1.25 s of CPU time until it settles.
@@ -380,6 +386,7 @@ def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
+@pytest.mark.extended
 def test_power_cap_records_call_energy_without_charging_it(provider: Provider) -> None:
     done = run(provider, OPENAI + "ask('2+2?')", power="50 W", spend_max="1 USD")
     assert done.returncode == 0, done.stderr

@@ -123,6 +123,7 @@ def fleet_file(directory: Path, *, cells: int) -> Path:
     return directory / "fleet.toml"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("cells", [1, 2])
 def test_identical_runs_write_identical_files(tmp_path: Path, cells: int) -> None:
     """All output files are identical despite different hash seeds, paths and time zones.

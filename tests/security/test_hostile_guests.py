@@ -139,6 +139,7 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     assert result.report.energy.processes >= 0.75 * spent_uj
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("attack", ["deep_recursion", "divide_by_zero", "unreachable"])
 def test_trap_terminates_only_its_process(tmp_path: Path, attack: str) -> None:
     module = write(tmp_path, attack, hostile(attack))
@@ -150,6 +151,7 @@ def test_trap_terminates_only_its_process(tmp_path: Path, attack: str) -> None:
     assert result["one"].outcome == "deadline"
 
 
+@pytest.mark.extended
 def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
     """Two honest guests get equal shares beside 100 low-budget attackers of five types."""
     attackers = [
@@ -165,6 +167,7 @@ def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
     assert paid == 100 * 20_000 + 40_000_000
 
 
+@pytest.mark.extended
 def test_sybil_processes_gain_no_advantage(tmp_path: Path) -> None:
     """Sybil attack: fifty processes gain no advantage over one with the same total funds."""
     result = run(

@@ -76,6 +76,7 @@ async def test_other_batches_start_at_once(world, terms):
     await world.kill(batch)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_forwarded", [False, True])
 @simulated
 async def test_each_node_claims_what_it_has_room_for(world, is_forwarded):
@@ -109,6 +110,7 @@ async def test_closed_window_runs_one_job_per_node_to_the_end(world):
     assert (await asyncio.wait_for(world.wait(batch), 30)).batch.succeeded == 12
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("names", ["a", "abc"])
 @simulated
 async def test_held_batch_sends_no_more_than_one_with_parallel(world, names, monkeypatch):

@@ -37,6 +37,7 @@ async def split(node, job, energy_uj=None, cost_microusd=None):
     return len(calls._purses) > 1
 
 
+@pytest.mark.extended
 @on_either_node
 @simulated
 async def test_paused_job_holds_nothing_of_a_limit(world, where):
@@ -54,6 +55,7 @@ async def test_paused_job_holds_nothing_of_a_limit(world, where):
     assert ((await world.wait(paused)).exit_code, paused.invoice_microusd) == (0, 1_000)
 
 
+@pytest.mark.extended
 @on_either_node
 @simulated
 async def test_calls_without_an_output_maximum_share_a_limit(world, where):
@@ -67,6 +69,7 @@ async def test_calls_without_an_output_maximum_share_a_limit(world, where):
     assert [job.attempts[0].granted[0].cost_microusd for job in jobs] == [250_000] * 4
 
 
+@pytest.mark.extended
 @on_either_node
 @pytest.mark.parametrize("cost_microusd", [600_000, 5_000_000])
 @simulated

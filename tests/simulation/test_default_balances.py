@@ -29,6 +29,7 @@ async def notices(node):
     return list(wait_notices(await node.client.ask(requests.processes())).values())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "options",
     [

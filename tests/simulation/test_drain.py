@@ -15,6 +15,7 @@ async def state_of(node, *, via):
     return (await via.client.nodes())[node.name].state
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["crash", "crash_api", "lose_power"])
 @simulated
 async def test_drain_and_its_end_survive_a_restart(world, fault):

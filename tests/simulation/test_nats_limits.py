@@ -26,6 +26,7 @@ async def restart_nats(world, payload_bytes_max):
     await asyncio.sleep(5)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("limit", [PAYLOAD_BYTES_MIN, 256 << 10])
 @pytest.mark.parametrize("is_lowered_later", [False, True])
 @simulated
@@ -100,6 +101,7 @@ async def test_ledger_is_stored_within_the_payload_limit(world):
     await client.close()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("slow", ["a", "b"])
 @simulated
 async def test_transfers_over_a_slow_link_do_not_delay_heartbeats(world, slow):

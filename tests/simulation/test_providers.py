@@ -21,6 +21,7 @@ async def cluster_with_one_key(world):
     return a, *await world.cluster("b", "c")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("home", ["a", "b"])
 @pytest.mark.parametrize("is_paced", [False, True])
 @simulated

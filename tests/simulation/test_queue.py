@@ -15,6 +15,7 @@ from simulation.steps import (
 )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("needs", "per_node"),
     [({}, 2), ({"cores": 2}, 1), ({"cores": "all"}, 1), ({"memory_max": "6 GiB"}, 1)],

@@ -203,6 +203,7 @@ async def test_nodes_soon_notice_a_backup_with_higher_revisions(world):
         assert len(noticed) == 2
 
 
+@pytest.mark.extended
 @simulated
 async def test_outdated_row_with_a_higher_revision_is_replaced(world):
     a, b = await funded_cluster(world, "ab")

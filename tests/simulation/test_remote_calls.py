@@ -102,6 +102,7 @@ async def test_executing_node_advances_nothing_for_calls(world):
     assert b.ledger.balance("default") > 19 * J // 10
 
 
+@pytest.mark.extended
 @simulated
 async def test_batch_under_a_daily_limit_uses_every_node_and_the_whole_limit(world):
     a, *_ = await world.cluster("a", "b", "c")
@@ -128,6 +129,7 @@ async def test_daily_limit_applies_to_a_remote_job_that_is_already_running(world
     assert (status.node, total(status.models).refused, job.invoice_microusd) == ("b", 1, 20_000)
 
 
+@pytest.mark.extended
 @simulated
 async def test_batch_total_spans_the_cluster(world):
     a, *_ = await world.cluster("a", "b", "c")
@@ -174,6 +176,7 @@ async def test_unconfirmed_calls_are_corrected_when_their_node_returns(world):
     assert await spent_today(a) == {"lab": 10_000}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("lost", ["a", "b", "c"])
 @simulated
 async def test_limit_and_report_hold_when_any_node_is_destroyed(world, lost):
@@ -194,6 +197,7 @@ async def test_limit_and_report_hold_when_any_node_is_destroyed(world, lost):
     assert cost > 1_500_000 - 12_000, "no call was refused while the limit had room"
 
 
+@pytest.mark.extended
 @simulated
 async def test_calls_count_once_after_a_home_was_cut_off(world):
     a, b, _ = await world.cluster("a", "b", "c")

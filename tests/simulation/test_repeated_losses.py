@@ -27,6 +27,7 @@ async def test_job_that_is_always_lost_backs_off(world, is_member):
     assert 3 < len(job.attempts) <= 10
 
 
+@pytest.mark.extended
 @simulated
 async def test_backoff_is_explained_and_ends_after_a_stable_run(world):
     job = await lose_for_15_seconds(world, is_member=True)

@@ -21,7 +21,7 @@ def simulate(seeds, **variables):
 
 
 @pytest.mark.parametrize(
-    "first", [1, 21, *(pytest.param(n, marks=pytest.mark.extended) for n in (41, 61, 81))]
+    "first", [1, *(pytest.param(n, marks=pytest.mark.extended) for n in (21, 41, 61, 81))]
 )
 def test_fixed_seeds_keep_the_invariants(first):
     run = simulate(f"{first}-{first + SEEDS_PER_TEST - 1}")

@@ -123,6 +123,7 @@ async def test_small_calls_do_not_starve_a_large_one(world):
     assert granted(large)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["grant", "daily"])
 @pytest.mark.parametrize("call", [stated(980_000), stated_above_the_limit(CALL_S)])
 @simulated

@@ -32,6 +32,7 @@ async def after_wait(world, node, job):
     return await world.wait(job)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("payer", ["income", "budget", "grant"])
 @simulated
 async def test_account_pays_the_rent_of_a_wait(world, payer):
@@ -63,6 +64,7 @@ async def test_waiting_buys_no_cpu_time(world):
     assert 15 * J < ended.paid_credits - ended.rent_credits <= 20 * J
 
 
+@pytest.mark.extended
 @simulated
 async def test_home_account_pays_for_a_wait_on_another_node(world):
     a, b = await funded_cluster(world, "ab")
@@ -75,6 +77,7 @@ async def test_home_account_pays_for_a_wait_on_another_node(world):
     assert await balance(a, "lab") == 1_000 * J - ended.paid_credits
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("options", [{}, {"spend_max": "1 USD"}])
 @simulated
 async def test_idle_jobs_outlast_a_wait(world, options):

@@ -453,6 +453,7 @@ def test_no_version_is_lost_without_a_report(start, seeds, tmp_path):
             assert found == job if row.applies_deletions else found.items() >= job.items(), seed
 
 
+@pytest.mark.extended
 def test_cost_is_linear_in_the_number_of_files(start):
     """Counts function calls, which do not depend on the machine's load."""
 

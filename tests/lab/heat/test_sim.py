@@ -89,6 +89,7 @@ def test_settings_for_real_sensors_catch_fan_failures(
         assert report.evacuations == report.frozen_distress == 0
 
 
+@pytest.mark.extended
 def test_the_same_seed_gives_the_same_trace_byte_for_byte() -> None:
     config = sim_config(nodes=10, scenario="fan-death", policy="ours", seed=4, keep_trace=True)
     first, second = Simulation(config).run(), Simulation(config).run()
@@ -211,6 +212,7 @@ def test_steady_state_is_stable_until_gain_is_raised() -> None:
     assert loud.load_sd_w > 2 * quiet.load_sd_w
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("policy", POLICIES)
 def test_every_policy_runs_beside_a_dishonest_node(policy):
     duration_s = SCENARIOS["liars"].settle_s + 20

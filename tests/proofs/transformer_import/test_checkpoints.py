@@ -411,6 +411,7 @@ def mutate_file(path: Path, generator: random.Random) -> None:
     path.write_bytes(data)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("family", CONFIGS)
 @pytest.mark.parametrize("rounds", [40, pytest.param(1500, marks=pytest.mark.slow)])
 def test_fuzzed_checkpoints_import_or_fail_cleanly(source, family, rounds):
