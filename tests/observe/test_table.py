@@ -12,6 +12,7 @@ from maxwell.energy import EnergySplit
 from maxwell.observe.number_format import joules
 from maxwell.observe.process_tables import energy_line, live_table, report_table, run_line, summary
 from maxwell.observe.report import Report
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.status_snapshot import NodeView
 from observe.synthetic_run import SyntheticRun, large_fleet
 
@@ -138,6 +139,19 @@ def test_summary_omits_metering_overhead(report: Report) -> None:
     text = " ".join(rendered(summary(report), 120))
     assert "metering" not in text
     assert "auctions and settlement took 0.3 % of worker CPU time" in text
+
+
+@pytest.mark.parametrize(("count", "bills"), [(3, 3), (1_000, 1)])
+def test_summary_totals_the_model_calls_of_many_processes(report, count, bills) -> None:
+    model = ModelBill(provider="openai", model="m", calls=2, cost_microusd=10_000, cost_source="s")
+    agent = msgspec.structs.replace(report.record.processes[0], models=(model,))
+    agents = [msgspec.structs.replace(agent, name=f"agent-{n}") for n in range(count)]
+    record = msgspec.structs.replace(report.record, processes=tuple(agents))
+    lines = rendered(summary(Report(record)), 200)
+    totals = [line for line in lines if line.startswith("models")]
+    assert len(totals) == bills
+    assert ("1,000 processes" in totals[0] and "cost 10.00 USD" in totals[0]) == (bills == 1)
+    assert any(f"m: {2 * count // bills:,} calls" in line for line in lines)
 
 
 def test_large_fleet_table_is_truncated() -> None:

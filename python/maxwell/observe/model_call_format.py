@@ -33,15 +33,31 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.run_metrics import ProcessRecord
 
+_BILLS_MAX: Final = 3
 _OUTPUT_ONLY_SOURCE: Final = re.compile(rf"{ESTIMATE_SOURCE} \S+, ±")
 """Matches the `energy_source` of stored bills whose estimate ignored the input."""
 
 
+def fleet_bills(processes: Sequence[ProcessRecord]) -> list[str]:
+    """Describes the model calls of each process, or their total if many have made calls."""
+    callers = [process for process in processes if _models(process)]
+    if len(callers) > _BILLS_MAX:
+        merged = msgspec.structs.replace(
+            callers[0],
+            name=f"{len(callers):,} processes",
+            models=tuple(Bill(model for process in callers for model in _models(process)).models()),
+            prior=None,
+            spend_max_microusd=None,
+            request_credits=sum(process.request_credits for process in callers),
+            energy_max_uj=max(process.energy_max_uj or 0 for process in callers),
+        )
+        callers = [merged]
+    return [f"{process.name}: " + "\n".join(call_lines(process)) for process in callers]
+
+
 def call_lines(process: ProcessRecord) -> list[str]:
     """Returns the total of a job's model calls over all attempts, then a line for each model."""
-    models = (
-        process.models if process.prior is None else process.prior.plus(0, process.models).models
-    )
+    models = _models(process)
     if not models:
         return []
     sums = total(models)
@@ -73,6 +89,11 @@ def call_lines(process: ProcessRecord) -> list[str]:
             cause = "the model server used more energy"
         lines.append(f"{overrun}, because {cause} than was reserved")
     return lines + _omissions(served)
+
+
+def _models(process: ProcessRecord) -> Sequence[ModelBill]:
+    """Returns a job's bills over all attempts."""
+    return process.models if process.prior is None else process.prior.plus(0, process.models).models
 
 
 def _location(models: Sequence[ModelBill]) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table, short_name
 from maxwell.observe.explain_linux_process import gpu_lines
-from maxwell.observe.model_call_format import call_lines
+from maxwell.observe.model_call_format import fleet_bills
 from maxwell.observe.number_format import (
     bits,
     joules,
@@ -201,8 +201,8 @@ def summary(
     for process in record.processes:
         for line in gpu_lines(process.gpu, process.energy_uj):
             grid.add_row("GPUs", Text(process.name + line.removeprefix("GPU")))
-        if lines := call_lines(process):
-            grid.add_row("models", Text(f"{process.name}: " + "\n".join(lines)))
+    for bill in fleet_bills(record.processes):
+        grid.add_row("models", Text(bill))
     if power is not None:
         grid.add_row("power", power)
     if rewards is not None:
