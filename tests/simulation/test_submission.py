@@ -1,12 +1,14 @@
 """A submission creates exactly one job or fails, whatever happens to it meanwhile."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
+from maxwell.errors import near_miss
 from simulation.machine.programs import Compute, Script
 from simulation.scenario import simulated
-from simulation.steps import SHORT, drain, funded_cluster, on_row
+from simulation.steps import IDLE, SHORT, drain, funded_cluster, on_row
 from simulation.world import attempted
 
 
@@ -74,3 +76,12 @@ async def test_process_id_is_not_published_before_it_is_committed(world):
     a.disk.is_full = False
     await a.start()
     assert (await world.wait(job)).outcome == "finished"
+
+
+@simulated
+async def test_running_a_job_searches_for_no_spelling_suggestion(world):
+    a, _ = await funded_cluster(world, "ab")
+    target = "maxwell.daemon.services.request_dispatcher.near_miss"
+    with mock.patch(target, wraps=near_miss) as search:
+        await world.running(await world.submit(a, "job", IDLE, kind="carried"))
+    assert search.call_args_list == []

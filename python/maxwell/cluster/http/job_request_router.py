@@ -170,9 +170,8 @@ class JobLocator:
     async def local_process(self, name: str) -> api.Process | None:
         """Looks up a local process by name."""
         with suppress(MaxwellError):
-            return (
-                await self._engine.request(messages.GetProcess(name), messages.ProcessList)
-            ).processes[0]
+            lookup = messages.GetProcess(name, suggests=False)
+            return (await self._engine.request(lookup, messages.ProcessList)).processes[0]
         return None
 
 

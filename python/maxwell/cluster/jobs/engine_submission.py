@@ -17,7 +17,7 @@ _COMMIT_POLL_S: Final = 1.0
 
 async def latest_pid(engine: EngineClient, name: str, *, awaits_admission: bool = False) -> int:
     """Returns the ID of the engine's latest process with a name, or 0."""
-    lookup = messages.GetProcess(name, awaits_admission)
+    lookup = messages.GetProcess(name, awaits_admission, suggests=False)
     try:
         listing = await engine.request(lookup, messages.ProcessList)
     except MaxwellError:

@@ -67,6 +67,8 @@ class GetProcess(msgspec.Struct, frozen=True, tag="find"):
     name: str
     awaits_admission: bool = False
     """Whether to wait while a submission with this name is compiling."""
+    suggests: bool = True
+    """Whether the error for an unknown name suggests a spelling, which takes milliseconds."""
 
 
 class Explain(msgspec.Struct, frozen=True, tag="explain"):

@@ -455,7 +455,8 @@ class RequestDispatcher:
             if _is_new_work(request.operation):
                 self._require_space()
             if request.grant:
-                return self._grants.handle_holder_request(request, self._find, self._execute)
+                find = partial(self._find, suggests=False)
+                return self._grants.handle_holder_request(request, find, self._execute)
             return self._execute(request.number, request.operation)
         except MaxwellError as error:
             return messages.ErrorResult(error.code, error.message, error.hint)
@@ -501,8 +502,8 @@ class RequestDispatcher:
             case messages.ListAttempts():
                 active = self._engine.processes.current.values()
                 return messages.ProcessList([process_status(one) for one in active if one.epoch])
-            case messages.GetProcess(name=name):
-                return messages.ProcessList([self._find(name)])
+            case messages.GetProcess(name=name, suggests=suggests):
+                return messages.ProcessList([self._find(name, suggests=suggests)])
             case messages.Explain(name=name, bill=bill):
                 return messages.Text(self._explain(name, bill=bill))
             case messages.Kill(name=name) if name in self._hidden:
@@ -654,17 +655,16 @@ class RequestDispatcher:
         self._engine.placement.kill(entry.name, status)
         self._engine.placement.apply_kills()
 
-    def _require_active(self, name: str) -> ProcessEntry:
+    def _require_active(self, name: str, *, suggests: bool = True) -> ProcessEntry:
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
             self.batches.check_is_process(name)
-            if not (known := name in self._exited):
-                self.batches.check_has_started(name)
-            raise NodeError(
-                f"process {name!r} has exited" if known else f"process {name!r} not found",
-                code="MX2002",
-                hint=f"run `maxwell why {name}` for details" if known else self._name_hint(name),
-            )
+            if name in self._exited:
+                hint = f"run `maxwell why {name}` for details"
+                raise NodeError(f"process {name!r} has exited", code="MX2002", hint=hint)
+            self.batches.check_has_started(name)
+            hint = self._name_hint(name) if suggests else None
+            raise NodeError(f"process {name!r} not found", code="MX2002", hint=hint)
         return self._engine.refresh(entry)
 
     def _name_hint(self, name: str) -> str:
@@ -678,15 +678,16 @@ class RequestDispatcher:
             return choices_hint(name, active)
         return "list processes with `maxwell ps --all`"
 
-    def _find(self, name: str) -> api.Process:
+    def _find(self, name: str, *, suggests: bool = True) -> api.Process:
         entry = self._engine.processes.by_name.get(name)
         if entry is not None:
             return process_status(self._engine.refresh(entry))
         if (batch := self._find_batch(name)) is not None:
             return batch
         self.batches.check_is_process(name)
-        exited = self._exited.find(name)
-        return process_status(self._require_active(name)) if exited is None else exited.process
+        if (exited := self._exited.find(name)) is not None:
+            return exited.process
+        return process_status(self._require_active(name, suggests=suggests))
 
     def _batch(self, name: str) -> api.Process:
         if not (found := self.batches.find(name) or self._find(name)).batch:
