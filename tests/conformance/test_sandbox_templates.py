@@ -144,6 +144,8 @@ def test_invalid_requests_are_refused(options):
     for source in ("/etc", "../image.tar", "oci:/etc", "docker-archive:/etc/passwd"):
         with refused("not a file or a valid registry reference", BuildException):
             build(Template().from_image(source), "bad", options)
+    with refused("memoryMB", BuildException):
+        build(base, "bad", options, memory_mb=(512 << 10) + 1)
     with refused("registry credentials", BuildException):
         build(Template().from_image("imported:1", username="a", password="b"), "bad", options)
     with httpx.Client(base_url=options["api_url"], timeout=HANG_S, trust_env=False) as client:
@@ -225,3 +227,13 @@ def test_build_fails_in_a_restart_and_tenants_need_permission(tmp_path, environ)
         await_true("its sandbox starts", lambda: Sandbox.list(**options).next_items())
         nodes.home.restart(signal.SIGKILL)
         assert Template.get_build_status(info, **operator_of(nodes.home)).status == "error"
+
+
+def test_sandbox_of_a_template_is_reachable_through_another_node(tmp_path, environ):
+    with deploy("cluster", tmp_path, (*AMPLE_SUPPLY, *E2B), environ=environ) as nodes:
+        own = operator_of(nodes.worker)
+        elsewhere = own | {k: v for k, v in operator_of(nodes.home).items() if k.endswith("_url")}
+        build(Template().from_base_image().run_cmd("echo built > ~/note"), "clustered", own)
+        with Sandbox.create("clustered", timeout=3_600, **own) as created:
+            sandbox = Sandbox.connect(created.sandbox_id, **elsewhere)
+            assert sandbox.files.read("note") == "built\n"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from starlette.responses import Response
 
-from maxwell.config.schema import VM_DISK_MAX_BYTES, VM_MEMORY_MAX_BYTES
+from maxwell.config.schema import VM_DISK_MAX_BYTES, VM_MEMORY_LIMIT_BYTES, VM_MEMORY_MAX_BYTES
 from maxwell.daemon.e2b.bodies import read_integer, read_json, timestamp
 from maxwell.daemon.e2b.build_plan import Definition
 from maxwell.daemon.e2b.control import ENVD_VERSION, PAGE_MAX
@@ -44,8 +44,8 @@ class _NewBuild(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     alias: str | None = None
     tags: list[str] | None = None
     cpu_count: Annotated[int, msgspec.Meta(ge=1, le=1 << 24)] | None = None
-    memory_mb: Annotated[int, msgspec.Meta(ge=1, le=1 << 24)] | None = msgspec.field(
-        default=None, name="memoryMB"
+    memory_mb: Annotated[int, msgspec.Meta(ge=1, le=VM_MEMORY_LIMIT_BYTES >> 20)] | None = (
+        msgspec.field(default=None, name="memoryMB")
     )
     min_free_disk_mb: int | None = None
 
