@@ -12,6 +12,7 @@ from simulation.scenario import simulated
 from simulation.steps import (
     IDLE,
     SHORT,
+    await_holder,
     balance,
     drain,
     funded_cluster,
@@ -84,6 +85,37 @@ async def test_withdrawn_job_never_runs(world):
     await drain(a, on=False)
     await asyncio.sleep(10)
     assert (stored_rows(world)["job"].state, job.attempts, await reserved(a)) == ("ended", [], 0)
+    job.is_over = True
+
+
+@simulated
+async def test_withdrawal_spares_the_job_if_another_node_accepts_it_later(world):
+    a, b = await funded_cluster(world, "ab")
+    await world.open_account(a, "lab", 100 * J)
+    await drain(a)
+    await asyncio.sleep(2)  # The next write of the ledger must be the reservation.
+    job = world.define(a, "job", IDLE, account="lab", funds="5 J")
+    await time_out(world, job, partial(world.nats.partition, "a"))
+    await await_holder(b)
+    attempt = await world.running(await world.send(job, b))
+    world.nats.heal("a")
+    await asyncio.sleep(30)
+    assert attempt.is_running
+
+
+@simulated
+async def test_withdrawn_job_never_runs_after_a_second_failed_submission(world):
+    (a,) = await funded_cluster(world, "a")
+    await drain(a)
+    job = world.define(a, "job", SHORT, funds="5 J")
+    world.loop.call_later(1, world.nats.delay, "a")
+    await time_out(world, job, partial(world.nats.delay, "a", outbound_s=3 * TIMEOUT_S))
+    with refused("MX2030"):
+        await world.send(job)
+    await world.until(lambda: stored_rows(world))
+    await drain(a, on=False)
+    await asyncio.sleep(10)
+    assert (stored_rows(world)["job"].state, job.attempts) == ("ended", [])
     job.is_over = True
 
 

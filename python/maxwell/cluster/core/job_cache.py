@@ -55,7 +55,8 @@ class JobCache:
         unsettled: those that still need work. No periodic task visits the others.
         seen: the latest revision of each cached or deleted row.
         attempts: local attempts, by job name.
-        withdrawn: IDs of jobs whose submission failed, but which a delayed write may still create.
+        withdrawn: the `made_at` of each failed submission that a delayed write may still create,
+            by job ID.
         to_restore: rows from before a JetStream rollback.
         writing: the jobs with a write in flight.
         dirty: the jobs to reconcile in the next pass.
@@ -66,7 +67,7 @@ class JobCache:
         self.unsettled: Final[dict[str, JobRow]] = {}
         self.seen: Final[dict[str, ObservedRevision]] = {}
         self.attempts: Final[dict[str, LocalAttempt]] = {}
-        self.withdrawn: Final[dict[str, None]] = {}
+        self.withdrawn: Final[dict[str, tuple[str, ...]]] = {}
         self.to_restore: Final[dict[str, JobRow]] = {}
         self.writing: Final[set[str]] = set()
         self.dirty: set[str] = set()
@@ -155,14 +156,20 @@ class JobCache:
         )
         self.dirty.add(name)
 
-    def withdraw(self, id: str) -> None:  # noqa: A002
+    def withdraw(self, id: str, *made_at: str) -> None:  # noqa: A002
         """Records the job ID of a failed submission.
 
-        If a delayed write still creates the job, the reconciler cancels the job.
+        If a delayed write still creates the job, the reconciler cancels the job. With `made_at`,
+        it spares a row from any other time, which is a retry that another node has accepted.
         """
-        self.withdrawn[id] = None
+        self.withdrawn[id] = made_at
         if len(self.withdrawn) > WITHDRAWN_MAX:
             del self.withdrawn[next(iter(self.withdrawn))]
+
+    def is_withdrawn(self, row: JobRow) -> bool:
+        """Returns whether a row belongs to a submission that has failed."""
+        made_at = self.withdrawn.get(row.id)
+        return made_at is not None and (not made_at or row.made_at in made_at)
 
     def flush_amendments(self, name: str, actions: list[Action]) -> None:
         """Writes a job's queued updates to the store, or drops them if they change nothing."""

@@ -320,7 +320,7 @@ class Reconciler:
             if now_ms > self._recovery_until_ms - LEASE_MS:  # The store has been reloaded by now.
                 actions.append(cache.write(cache.to_restore[name]))
             return
-        if row is not None and row.id in cache.withdrawn and row.state != "ended":
+        if row is not None and cache.is_withdrawn(row) and row.state != "ended":
             actions.append(cache.write(replace(row, state="ended", ending=_WITHDRAWN, refused=())))
             return
         is_owned = (

@@ -87,11 +87,11 @@ class JobRegistration:
 
     async def _register(self, row: JobRow, *, is_named: bool) -> JobRow:
         reconciler, stem = self._member.reconciler, row.name
-        reconciler.withdrawn.pop(row.id, None)
+        failed_at = reconciler.withdrawn.pop(row.id, ())
         for existing in () if row.batch else reconciler.jobs.values():
             if existing.id == row.id:
                 return existing
-        registration = _PendingRegistration(self._member, row)
+        registration = _PendingRegistration(self._member, row, failed_at)
         stored, names = None, spread_out(self._names.candidates(stem), reconciler.jobs)
         try:
             for name in (stem,) if is_named else names:
@@ -110,10 +110,11 @@ class JobRegistration:
 
 
 class _PendingRegistration:
-    """A job registration in progress."""
+    """A job registration in progress. `failed_at` has the `made_at` of earlier tries."""
 
-    def __init__(self, member: Member, row: JobRow) -> None:
+    def __init__(self, member: Member, row: JobRow, failed_at: tuple[str, ...]) -> None:
         self._member, self._row = member, row
+        self._made_at = {*failed_at, row.made_at}
         self._deadline_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
         self._unconfirmed: WriteJob | None = None
         """The latest write that was sent without a confirmation, and so may still be applied."""
@@ -200,7 +201,7 @@ class _PendingRegistration:
 
     def _withdraw(self) -> None:
         if not self._row.batch:  # A batch submits the same job again, perhaps on another node.
-            self._member.reconciler.withdraw(self._row.id)
+            self._member.reconciler.withdraw(self._row.id, *self._made_at)
 
     async def release_unused(self, stored: JobRow | None) -> None:
         """Refunds the credit reservation that was made for this job, unless its row needs it."""
