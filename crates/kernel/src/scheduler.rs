@@ -312,7 +312,7 @@ impl Cell {
             self.await_barrier()?;
         }
         loop {
-            self.wait_while_suspended();
+            self.wait_while_suspended()?;
             let now = self.clock.now_ns();
             self.expire(now)?;
             if (self.take_sigio() || now >= self.next_control_ns) && !self.clock.is_virtual() {

@@ -162,7 +162,7 @@ class AuctionEngine(Engine):
         self._limits = HostLimits(self)
         self.listeners = JobListeners(self, None if self._is_run else self._workdir.shared)
         stack.callback(self.listeners.close)
-        command_drivers = self._open_command_drivers(stack)
+        self._command_drivers = self._open_command_drivers(stack)
         wasm = WasmDriver(
             self,
             fleet,
@@ -173,7 +173,7 @@ class AuctionEngine(Engine):
             is_cancelled=is_cancelled,
         )
         stack.callback(wasm.close)
-        self.drivers = {driver.name: driver for driver in (wasm, *command_drivers)}
+        self.drivers = {driver.name: driver for driver in (wasm, *self._command_drivers)}
         for driver in self.drivers.values():
             driver.probe()
         admitted = self.prepare(fleet.processes, fleet.base_dir)
@@ -463,7 +463,9 @@ class AuctionEngine(Engine):
     # Cells.
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to all worker processes (cells) and to the inference prover."""
+        """Sends a signal to the worker processes (cells), the prover and starting commands."""
+        for driver in self._command_drivers:
+            driver.signal_starting(number, self.cell_pool.unsent_spawns)
         self.cell_pool.send_signal(number)
         self.inferences.send_signal(number)
 

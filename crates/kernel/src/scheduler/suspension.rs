@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::Cell;
+use crate::error::Result;
 use crate::process_tree::ProcessTree;
 
 /// Interval at which a suspended cell checks whether to resume.
@@ -33,10 +34,11 @@ pub(super) fn handle_signals() {
 
 impl Cell {
     /// Keeps all trees frozen until the fleet resumes or the parent exits.
-    pub(super) fn wait_while_suspended(&mut self) {
+    pub(super) fn wait_while_suspended(&mut self) -> Result<()> {
         if !IS_SUSPENDED.load(Relaxed) {
-            return;
+            return Ok(());
         }
+        self.receive()?; // A command already runs while its `spawn` message is unread.
         self.thawed_trees().for_each(|tree| tree.set_running(false));
         self.wait_as_idle(|cell, _| {
             while IS_SUSPENDED.load(Relaxed) {
@@ -47,6 +49,7 @@ impl Cell {
             }
             cell.thawed_trees().for_each(|tree| tree.set_running(true));
         });
+        Ok(())
     }
 
     /// Returns the trees that the freezer schedules and has not frozen.

@@ -54,6 +54,7 @@ class CellPool:
         command_cell: the cell that holds the balances of all commands and VMs, if there is one.
         cpus: the CPUs on which commands run.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
+        unsent_spawns: the processes whose `spawn` message waits for the next `flush`.
         only_ready_fd: the descriptor that ended the last `wait`, unless others were ready too.
     """
 
@@ -73,6 +74,7 @@ class CellPool:
         self._selector = selectors.DefaultSelector()
         self._unflushed: set[Cell] = set()
         self._changed: set[Cell] = set()
+        self.unsent_spawns: set[int] = set()
         self.only_ready_fd: int | None = None
         self.cells: list[Cell] = []
         self.command_cell: Cell | None = None
@@ -207,7 +209,7 @@ class CellPool:
 
     def spawn(self, pid: int, cell: Cell, message: Message) -> None:
         """Queues a process's `spawn` message for its cell."""
-        del pid
+        self.unsent_spawns.add(pid)
         cell.queue(message)
 
     def on_kill(self, pid: int) -> None:
@@ -226,6 +228,7 @@ class CellPool:
                 self._changed.add(cell)
             if not (cell.is_open and cell.wants_write):
                 self._unflushed.remove(cell)
+        self.unsent_spawns.clear()
 
     def _watch(self, cell: Cell) -> None:
         """Polls a cell's connection for writability only while output is pending."""

@@ -47,7 +47,7 @@ from maxwell.executor.process_tree import parent_pid
 from maxwell.executor.usage_file import usage_path
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Container, Mapping, Sequence
     from pathlib import Path
 
     from maxwell._native import Slot
@@ -88,6 +88,8 @@ class CommandTree:
         self.supervisor = supervisor
         self.ready = ready
         """Callback that registers the command with its worker after startup."""
+        self.is_registered = False
+        """Whether `ready` has returned."""
         self.settings: Message | None = None
         """The settings that the worker uses to pause and meter the process tree."""
         self.monitor = monitor
@@ -352,6 +354,7 @@ class ProcessDriver(CommandDriver):
                 self._close_input_pipe(entry)
                 unused: Message = {"env": [], "dirs": [], "random_seed": None}
                 tree.ready({**unused, "rewards_open": False, "tree": tree.settings})
+                tree.is_registered = True
             case ("used", int(), int(memory_bytes), int(), int()):
                 erasure = tree.supervisor.erasure._asdict()
                 message: Message = {
@@ -378,6 +381,17 @@ class ProcessDriver(CommandDriver):
             if self._gpus is not None:
                 self._gpus.open(tree.entry)
             tree.supervisor.allow(NO_CEILING_NS, 0)
+
+    def signal_starting(self, number: int, unsent: Container[int]) -> None:
+        """Signals the commands that run, but that their worker does not know and cannot freeze.
+
+        `unsent` has the registered processes whose message has not been sent to the worker.
+        """
+        for pid, tree in self._trees.items():
+            if tree.entry.launched_ns is not None and (pid in unsent or not tree.is_registered):
+                # A signal handler may have interrupted `_run`, and `allow` must come first.
+                tree.supervisor.allow(NO_CEILING_NS, 0)
+                tree.supervisor.signal_tree([number])
 
     def _create_record(self, tree: CommandTree) -> None:
         if not self._record_prefix or (supervisor_pid := tree.entry.supervisor_pid) is None:
