@@ -407,6 +407,25 @@ class GrantLimit(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     energy: str | None = None
 
 
+class NewGrantEnv(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A request for the variables with which any program spends a grant on model calls."""
+
+    grant: str
+    """The grant's token."""
+    conversation_spend_max: str | None = None
+    on_loop: str | None = None
+    """`warn`, `refuse` or `ignore`."""
+
+
+class GrantEnv(msgspec.Struct, kw_only=True, frozen=True):
+    """The base URLs and keys that spend a grant. The same request always gets the same key."""
+
+    variables: dict[str, str]
+    """Over HTTPS, the URLs have the request's `Host`. Otherwise they are on the node's loopback."""
+    name: str
+    """The name under which the key's calls are listed, from its first call."""
+
+
 class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """A request to revoke a grant."""
 

@@ -19,11 +19,13 @@ from maxwell.api.models import (
     Error,
     Fund,
     Grant,
+    GrantEnv,
     GrantLimit,
     Kill,
     MadeGrant,
     NewAccount,
     NewGrant,
+    NewGrantEnv,
     Node,
     Process,
     Revocation,
@@ -207,6 +209,10 @@ def grants() -> ApiRequest[list[Grant]]:
 
 def limit_grant(limit: GrantLimit) -> ApiRequest[Grant]:
     return ApiRequest("POST", f"{API}/grants/limit", Grant, _json(limit))
+
+
+def grant_env(request: NewGrantEnv) -> ApiRequest[GrantEnv]:
+    return ApiRequest("POST", f"{API}/grants/env", GrantEnv, _json(request))
 
 
 def revoke_grant(grant: str) -> ApiRequest[Grant]:

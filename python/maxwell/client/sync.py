@@ -12,10 +12,12 @@ from maxwell.api.models import (
     Account,
     Change,
     Grant,
+    GrantEnv,
     GrantLimit,
     MadeGrant,
     NewAccount,
     NewGrant,
+    NewGrantEnv,
     Node,
     Process,
     Sample,
@@ -193,6 +195,15 @@ class SyncNode:
         """Raises the limits of a grant, given by ID or token, to new totals."""
         limit = GrantLimit(grant=grant, spend_max=spend_max, energy=energy)
         return self.ask(requests.limit_grant(limit))
+
+    def grant_env(
+        self, grant: str, *, conversation_spend_max: str | None = None, on_loop: str | None = None
+    ) -> GrantEnv:
+        """Returns the base URLs and keys with which any program spends a grant's token."""
+        request = NewGrantEnv(
+            grant=grant, conversation_spend_max=conversation_spend_max, on_loop=on_loop
+        )
+        return self.ask(requests.grant_env(request))
 
     def revoke_grant(self, grant: str) -> Grant:
         """Revokes a grant by ID or token and refunds its remaining balance."""
