@@ -22,6 +22,7 @@ OPTIONS = (
     "cores",
     "on_broke",
     "on_loop",
+    "conversation_spend_max",
     "on_spend_max",
     "fallback_price",
     "model_wait_max",
@@ -70,6 +71,7 @@ class Job:
     cores: int | str | None = None
     on_broke: str | None = None
     on_loop: str | None = None
+    conversation_spend_max: str | None = None
     on_spend_max: str | None = None
     fallback_price: str | None = None
     model_wait_max: str | None = None

@@ -135,6 +135,7 @@ COMMON = {
     "--memory-max": Option("64MiB", SINGLE, limits_memory),
     "--spend-max": Option("0.07USD", "command", process_has("spend_max_microusd", "70000")),
     "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
+    "--conversation-spend-max": Option("1USD", "command", None),
     "--on-loop": Option("stop", "command", None),
     "--fallback-price": Option("15USD,75USD", "command", None),
     "--model-wait-max": Option("0", "command", None),

@@ -91,7 +91,9 @@ class Terms(TypedDict, total=False):
     """The number of whole NVIDIA GPUs that a command waits and pays for."""
     on_broke: Literal["kill", "pause"] | None
     """Whether to kill the job when it runs out of credits, or pause it until it is funded."""
-    on_loop: Literal["warn", "pause", "stop", "ignore"] | None
+    conversation_spend_max: str | None
+    """The cost limit for each conversation that a command has with a model."""
+    on_loop: Literal["warn", "refuse", "pause", "stop", "ignore"] | None
     """What to do when a command's model calls repeat without new information; `warn` if omitted."""
     on_spend_max: Literal["refuse", "pause"] | None
     """Whether a call that does not fit in `spend_max` is refused, or pauses the job."""

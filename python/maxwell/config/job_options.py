@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
-ON_LOOP: Final = ("warn", "pause", "stop", "ignore")
+ON_LOOP: Final = ("warn", "refuse", "pause", "stop", "ignore")
 ON_SPEND_MAX: Final = ("refuse", "pause")
 RETRIES_MAX: Final = 1_000
 GPUS_MAX: Final = 64
@@ -186,6 +186,12 @@ JOB_OPTIONS: Final = (
             "Lifetime limit on the cost of a command's model calls, such as 0.50USD."),
     ),
     JobOption(
+        "conversation_spend_max", schema=7, read=lambda table, key: table.cost_microusd(key),
+        field="conversation_spend_max_microusd", workload="command", is_grantable=True,
+        flag=Flag("--conversation-spend-max", "COST", LIMITS, "run submit",
+            "Limit on the cost of each conversation that a command has with a model."),
+    ),
+    JobOption(
         "on_spend_max", schema=4, workload="command", requires=("spend_max", None),
         or_requires=("total_spend_max",),
         read=lambda table, key: table.choice(key, ON_SPEND_MAX, default="refuse"),
@@ -197,8 +203,9 @@ JOB_OPTIONS: Final = (
         "on_loop", schema=4, workload="command", is_grantable=True,
         read=lambda table, key: table.choice(key, ON_LOOP, default="warn"),
         flag=Flag("--on-loop", "ACTION", LIMITS, "run submit race",
-            "What to do when a command's model calls repeat without new information: warn, pause "
-            "(on a node), stop or ignore.  [default: warn]", values=ON_LOOP),
+            "What to do when a command's model calls repeat without new information: warn, refuse "
+            "that conversation's calls, pause (on a node), stop or ignore.  [default: warn]",
+            values=ON_LOOP),
     ),
     JobOption(
         "deadline", schema=1, field="deadline_ns", is_grantable=True,

@@ -34,6 +34,7 @@ _V1_ROW_FIELDS: Final = frozenset({
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
 })  # fmt: skip
+_REFUSE_SCHEMA: Final = 7
 _V1_RESTARTS: Final = ("never", "lost", "always")
 
 
@@ -58,6 +59,7 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     process: dict[str, object] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
+    versions += [_REFUSE_SCHEMA] if process.get("on_loop") == "refuse" else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

@@ -58,7 +58,8 @@ def run(
     memory_max: str | None = None,
     spend_max: str | None = None,
     energy_max: str | None = None,
-    on_loop: Literal["warn", "stop", "ignore"] | None = None,
+    conversation_spend_max: str | None = None,
+    on_loop: Literal["warn", "refuse", "stop", "ignore"] | None = None,
     fallback_price: str | None = None,
     model_wait_max: str | Literal[0] | None = None,
     erasure_tax: bool = False,
@@ -109,6 +110,7 @@ def run(
         spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
             energy is charged to `budget` if one is given.
         energy_max: the limit on all energy charges, including model calls, also under `power`.
+        conversation_spend_max: the cost limit for each conversation with a model.
         on_loop: what to do when model calls repeat without new information; `"warn"` by default.
         fallback_price: the price of a million input and output tokens of a model that has no known
             price, such as `"15USD,75USD"`.

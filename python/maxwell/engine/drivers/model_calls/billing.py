@@ -57,7 +57,7 @@ GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
 _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
-    "recomputed_microusd", "error", "blocker", "is_discarded",
+    "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 

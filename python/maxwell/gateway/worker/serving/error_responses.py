@@ -13,6 +13,7 @@ _QUOTA: Final = "insufficient_quota"
 _KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
     # kind: HTTP status, OpenAI type and code, Anthropic type, Gemini status
     "purse": (402, _QUOTA, _QUOTA, "billing_error", "FAILED_PRECONDITION"),
+    "conversation": (400, _INVALID, "conversation_blocked", _INVALID, "FAILED_PRECONDITION"),
     "request": (400, _INVALID, None, _INVALID, "INVALID_ARGUMENT"),
     "key": (401, _INVALID, "invalid_api_key", "authentication_error", "UNAUTHENTICATED"),
     "unknown": (404, _INVALID, "unknown_url", "not_found_error", "NOT_FOUND"),
@@ -34,6 +35,15 @@ _AWS_EXCEPTIONS: Final = {
     504: "ModelTimeoutException",
 }
 """Bedrock's exception for each HTTP status, other than `ValidationException`."""
+_TOO_LONG: Final = "; its input is too long to continue under that limit"
+_CONVERSATION_ENDINGS: Final = {
+    ANTHROPIC: _TOO_LONG,
+    BEDROCK: _TOO_LONG,
+    GEMINI: "; its size exceeds the limit",
+}
+"""Inspect ends only the sample for a 400 with these words, or with "blocked" in OpenAI's format.
+Any other error fails the whole evaluation.
+"""
 
 
 class Refusal(Exception):
@@ -68,7 +78,11 @@ class Refusal(Exception):
     def body(self, protocol: str) -> bytes:
         """Encodes the error as JSON in the format of the given provider API."""
         status, openai_type, code, anthropic_type, gemini_status = _KINDS[self.kind]
-        text = {"message": self.message}
+        message = self.message
+        if self.kind == "conversation":
+            ending = _CONVERSATION_ENDINGS.get(protocol, "")
+            message = f"Maxwell blocked this conversation: {message}{ending}"
+        text = {"message": message}
         bodies = {
             OPENAI: {"error": {**text, "type": openai_type, "param": None, "code": code}},
             ANTHROPIC: {
@@ -78,7 +92,7 @@ class Refusal(Exception):
             },
             BEDROCK: {"__type": _AWS_EXCEPTIONS.get(status, "ValidationException"), **text},
             GEMINI: {"error": {"code": status, **text, "status": gemini_status}},
-            OLLAMA: {"error": self.message},
+            OLLAMA: {"error": message},
         }
         return msgspec.json.encode(bodies[protocol])
 
