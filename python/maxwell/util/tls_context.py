@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-_SDK_AUTHORITY_VARIABLES: Final = (
+SDK_AUTHORITY_VARIABLES: Final = (
     "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS",
 )  # fmt: skip
 
@@ -27,7 +27,7 @@ def verifying_context() -> ssl.SSLContext:
 def provider_context() -> ssl.SSLContext:
     """Returns a `verifying_context` that also trusts the authorities set for model clients."""
     context = verifying_context()
-    for path in set(filter(None, map(os.environ.get, _SDK_AUTHORITY_VARIABLES))):
+    for path in set(filter(None, map(os.environ.get, SDK_AUTHORITY_VARIABLES))):
         with suppress(OSError):  # Another tool's stale setting must not fail every call.
             if Path(path).is_dir():
                 context.load_verify_locations(capath=path)

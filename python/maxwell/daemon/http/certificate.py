@@ -169,6 +169,8 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
+    from maxwell.util.name_constraints import name_constraints
+
     def general_name(name: str) -> x509.GeneralName:
         try:
             return x509.IPAddress(ip_address(name))
@@ -178,6 +180,7 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
     secret = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Maxwell node")])
     public = secret.public_key()
+    alternatives = x509.SubjectAlternativeName(map(general_name, names))
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -187,9 +190,10 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
         # Allow for clock skew. A pinned certificate does not need to expire.
         .not_valid_before(SYSTEM_CLOCK.utc_now() - timedelta(days=2))
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
-        .add_extension(
-            x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False
-        )
+        .add_extension(alternatives, critical=False)
+        .add_extension(name_constraints(alternatives), critical=False)
+        # All nodes have the same subject, so OpenSSL needs this to choose among those in a bundle.
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(public), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)

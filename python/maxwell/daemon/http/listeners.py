@@ -9,6 +9,7 @@ from maxwell.api.node_address import Address
 from maxwell.daemon.http.bind_address import BACKLOG, BindAddress, hostname, listen
 from maxwell.daemon.http.certificate import load_certificate, self_signed_certificate
 from maxwell.errors import ConfigError
+from maxwell.util.host_addresses import host_addresses
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -66,6 +67,8 @@ class Listeners:
             self.certificate = load_certificate(*self._files)
         elif remote:
             names = {hostname(), "localhost", "127.0.0.1", "::1"}
+            if any(address.is_wildcard for address in remote):
+                names |= {address.strip("[]") for address in host_addresses()}
             names |= {address.host for address in remote if not address.is_wildcard}
             self.certificate = self_signed_certificate(directory, sorted(names))
         if self._e2b is not None:

@@ -18,8 +18,9 @@ from maxwell.cluster import node_api_models
 from maxwell.daemon.http.certificate import CERTIFICATE_FILE, FILE_BYTES_MAX
 from maxwell.errors import MaxwellError
 from maxwell.node_image.runtime.layout import Failure, HostStatus, Problem, Settings, read_record
-from maxwell.node_image.runtime.network import host_addresses, network_ports
+from maxwell.node_image.runtime.network import network_ports
 from maxwell.node_image.runtime.storage import FULL_HINT, Storage, read_storage
+from maxwell.util.host_addresses import host_addresses
 from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
