@@ -80,7 +80,7 @@ def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> i
 
 
 def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:
-    """Also recognises the reservations of aac8372: grants that no job draws from."""
+    """Also recognises reservations in 0.1.0's format: grants that no job draws from."""
     return row.holder == HOLDER and not ours.allowances.get(name, Allowance()).drawn_uj
 
 

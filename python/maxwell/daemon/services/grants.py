@@ -106,7 +106,7 @@ class GrantManager:
         self._revoked = persistent.revoked
         self._active: dict[str, GrantRow] = self._rows.load()
         usage.grants = self._active
-        # aac8372 also recorded every settled reservation here, with an expiry of a year.
+        # A database from 0.1.0 can be over the limit: it lists settled reservations for a year.
         self._revoked.keep_smallest(REVOKED_KEPT)
         self._revocations: dict[str, tuple[str, int]] = {
             key.partition("@")[0]: (key, expires_s)

@@ -191,7 +191,7 @@ class ReservationManager:
         if row is None or self._ledger.grants[name].is_revoked:
             return None
         if not (suffix or row.is_reservation) and row.holder == HOLDER:
-            # aac8372 stored each reservation as an ordinary grant.
+            # In a database from 0.1.0, a reservation is an ordinary grant that expires.
             row = replace(row, shares={"": self._ledger.balance(name)})
             self._grants.update(name, row)
             self._ledger.grants[name].expires_s = None
