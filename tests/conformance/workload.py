@@ -20,6 +20,7 @@ SERVICES = {
     "bedrock": ("AWS_ENDPOINT_URL_BEDROCK_RUNTIME", "AWS_BEARER_TOKEN_BEDROCK", "authorization"),
     "gemini": ("GOOGLE_GEMINI_BASE_URL", "GEMINI_API_KEY", "x-goog-api-key"),
     "openrouter": ("OPENROUTER_API_BASE", "OPENROUTER_API_KEY", "authorization"),
+    "lab": ("LAB_BASE_URL", "LAB_API_KEY", "authorization"),
     "ollama": ("OLLAMA_HOST", "OLLAMA_API_KEY", "authorization"),
 }
 

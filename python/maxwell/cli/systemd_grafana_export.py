@@ -69,9 +69,11 @@ def _record_flag(context: click.Context, parameter: click.Parameter, is_set: boo
 def _print_unit(context: click.Context, *, system: bool) -> None:
     from maxwell.daemon.systemd_unit import secrets_file, unit_text
     from maxwell.gateway.engine.bypass.bypass_detection import provider_variables
+    from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
 
     options = [*_settings(context.find_object(Settings)), *_explicit_arguments(context)]
-    omitted = sorted(provider_variables(filter(os.environ.get, os.environ)))
+    servers = {SERVERS_VARIABLE, *server_variables(os.environ)}
+    omitted = sorted(provider_variables(filter(os.environ.get, os.environ), servers))
     omitted += sorted(name for name in os.environ if name.startswith("OTEL_EXPORTER_OTLP_"))
     join = cast("str | None", context.params["join"]) or ""
     has_credentials = "@" in join

@@ -13,6 +13,7 @@ from maxwell.client.upload_sources import was_uploaded
 from maxwell.config.job_rules import is_enabled, process_table
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.gateway.shared.environment import is_provider_variable
+from maxwell.gateway.shared.providers import server_variables
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -97,7 +98,8 @@ def retry_submission(
     offered = _caller_variables(replace(kept, process=process), given, address) if inherits else {}
     env = dict(cast("Mapping[str, str]", process.get("env", {})))
     # A provider's address and key both come from the caller, so neither meets a stranger's.
-    env |= {k: v for k, v in offered.items() if k in kept.withheld_env or is_provider_variable(k)}
+    wanted = {*kept.withheld_env, *server_variables(offered)}
+    env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
     env |= given
     _check_keys(process, [name for name in kept.withheld_env if name not in env], on_warning)
     work = replace(

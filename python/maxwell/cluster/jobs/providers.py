@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.shared.environment import configured_providers
-from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS
+from maxwell.gateway.shared.providers import BEDROCK, provider_spec
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -39,5 +39,5 @@ def required_providers(
 
 
 def _has_key(provider: str, env: dict[str, str]) -> bool:
-    spec = PROVIDERS[provider]
+    spec = provider_spec(provider)
     return provider == BEDROCK or spec.key_optional or any(map(env.get, spec.credentials))

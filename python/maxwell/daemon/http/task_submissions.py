@@ -13,6 +13,7 @@ from maxwell.config.escalation import parse_escalation
 from maxwell.config.tasks import TaskTemplate, check_tasks, split_folder, task_template
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
+from maxwell.gateway.shared.providers import server_variables
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
@@ -74,14 +75,19 @@ def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
         return ""
     process = dict(body.process)
     env = cast("dict[str, object]", process.get("env", {}))
-    withheld = [name for name, value in env.items() if _is_secret(name, str(value), body, tasks)]
+    servers = server_variables({name: str(value) for name, value in env.items()})
+    withheld = [
+        name for name, value in env.items() if _is_secret(name, str(value), body, tasks, servers)
+    ]
     if withheld:
         process["env"] = {name: env[name] for name in env.keys() - withheld}
     kept = replace(body, id="", process=process, tasks=None, is_retry=True, withheld_env=withheld)
     return msgspec.json.encode(kept).decode()
 
 
-def _is_secret(name: str, value: str, body: Submission, tasks: TaskTemplate | None) -> bool:
+def _is_secret(
+    name: str, value: str, body: Submission, tasks: TaskTemplate | None, servers: frozenset[str]
+) -> bool:
     if name in body.withheld_env:
         return True
     if body.is_retry:  # Only the engine has the columns.
@@ -91,7 +97,10 @@ def _is_secret(name: str, value: str, body: Submission, tasks: TaskTemplate | No
     if tasks is not None and tasks.is_in(value) and not _SECRET_VALUE.search(value):
         return False
     return bool(
-        is_provider_variable(name) or _SECRET_NAME.search(name) or _SECRET_VALUE.search(value)
+        name in servers
+        or is_provider_variable(name)
+        or _SECRET_NAME.search(name)
+        or _SECRET_VALUE.search(value)
     )
 
 

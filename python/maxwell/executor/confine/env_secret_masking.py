@@ -23,6 +23,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     provider_variables,
     read_regular_file,
 )
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -158,12 +159,13 @@ def mask_settings(data: bytes, file: SettingsFile, gateway: Mapping[str, str]) -
     secrets: dict[str, str] = {}
     parts: list[str] = []
     position = 0
-    for _, variable, (start, end) in find_settings(text, file):
+    servers = server_variables(gateway)
+    for _, variable, (start, end) in find_settings(text, file, servers):
         if variable:
             value = gateway.get(variable) or aliases.get(_alias_key(variable), "")
             parts += text[position:start], value
             position = end
-            if is_provider_key(variable) and end - start >= _SECRET_LENGTH_MIN:
+            if is_provider_key(variable, servers) and end - start >= _SECRET_LENGTH_MIN:
                 secrets[text[start:end]] = value
     if not parts:
         return data
@@ -185,12 +187,14 @@ def _replacements(
     for line in lines:
         values.setdefault(line.name, []).append(line.value)
     aliases = {_alias_key(name): value for name, value in gateway.items()}
+    named = [gateway.get(SERVERS_VARIABLE, ""), *values.get(SERVERS_VARIABLE, ())]
+    servers = server_variables({SERVERS_VARIABLE: ",".join(named)})
     replacements = {
         name: gateway.get(name.upper()) or aliases.get(_alias_key(name), "")
-        for name in sorted(provider_variables(values))
+        for name in sorted(provider_variables(values, servers))
     }
     secrets: dict[str, str] = {}
-    keys = list(filter(is_provider_key, replacements))
+    keys = [name for name in replacements if is_provider_key(name, servers)]
     for name in keys:  # grows as references are followed
         for value in values[name]:
             if len(value) >= _SECRET_LENGTH_MIN:

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
-from maxwell.gateway.shared.providers import OLLAMA, OLLAMA_PORT, PROVIDERS
+from maxwell.gateway.shared.providers import OLLAMA, OLLAMA_PORT, PROVIDERS, known_providers
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist
 from maxwell.util.ip_classification import is_loopback
 
@@ -63,7 +63,7 @@ class NetworkPolicy:
 
 def _configured_providers(environ: Mapping[str, str]) -> Iterator[Endpoint]:
     """Yields the endpoint of every provider base URL in an environment."""
-    for name, spec in PROVIDERS.items():
+    for name, spec in known_providers(environ).items():
         for value in filter(None, (environ.get(key, "").strip() for key in spec.addresses)):
             with suppress(ValueError):  # The gateway reports invalid URLs.
                 url = urlsplit(value if "://" in value else f"//{value}")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import CANCEL_VARIABLE
-from maxwell.gateway.shared.providers import PROVIDERS
+from maxwell.gateway.shared.providers import listed_names, provider_spec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -29,17 +29,17 @@ def cancelling_providers(
     Raises:
         ConfigError: MX1050 if the setting names an unknown provider.
     """
-    named = set(environ.get(CANCEL_VARIABLE, "").lower().replace(",", " ").split())
-    if unknown := named - PROVIDERS.keys():
+    named = listed_names(environ, CANCEL_VARIABLE)
+    if unknown := named - providers.keys():
         raise ConfigError(
             f"{CANCEL_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
             code="MX1050",
-            hint=f"use one of: {', '.join(PROVIDERS)}",
+            hint=f"use one of: {', '.join(providers)}",
         )
     return frozenset(
         name
         for name, provider in providers.items()
         if provider.ready
-        if (name in named and provider.address != PROVIDERS[name].address)
+        if (name in named and provider.address != provider_spec(name).address)
         or _STOPS_BILLING.match(provider.address)
     )

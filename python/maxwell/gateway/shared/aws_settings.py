@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS
+from maxwell.gateway.shared.providers import BEDROCK, MANTLE_ADDRESSES, PROVIDERS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -85,11 +85,17 @@ def region_of(settings: Mapping[str, str]) -> str:
 
 
 def address_variable(settings: Mapping[str, str]) -> str:
-    """Returns the variable that holds a custom URL, or an empty string."""
-    return next((name for name in _ADDRESSES if name in settings), "")
+    """Returns the variable that holds a custom URL for `bedrock-runtime`, or an empty string."""
+    custom = settings.keys() - MANTLE_ADDRESSES
+    return next((name for name in _ADDRESSES if name in custom), "")
 
 
 def regional_address(region: str) -> str:
     """Returns Bedrock's URL in a region."""
     domain = {"cn": "com.cn", "eusc": "eu"}.get(region.partition("-")[0], "com")
     return f"https://bedrock-runtime.{region}.amazonaws.{domain}"
+
+
+def mantle_address(region: str) -> str:
+    """Returns Bedrock Mantle's URL in a region."""
+    return f"https://bedrock-mantle.{region}.api.aws"

@@ -62,6 +62,7 @@ class Provider(msgspec.Struct, frozen=True):
         core_power_mw: the power of a busy core if the address is a metered model server.
         signing_keys: an AWS access key, its secret and any session token, which sign requests.
         region: the AWS region of requests that name none.
+        mantle: custom base URLs for Bedrock Mantle, by the path that each replaces.
     """
 
     address: str
@@ -71,6 +72,7 @@ class Provider(msgspec.Struct, frozen=True):
     core_power_mw: int | None = None
     signing_keys: tuple[str, ...] = ()
     region: str = ""
+    mantle: dict[str, str] = {}
 
     def __repr__(self) -> str:
         return f"Provider({self.address!r})"

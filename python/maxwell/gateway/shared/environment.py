@@ -17,6 +17,7 @@ from maxwell.gateway.shared.aws_settings import (
     SIGNING_VARIABLES,
     address_variable,
     bedrock_settings,
+    mantle_address,
     region_of,
     regional_address,
     token_substitute,
@@ -25,9 +26,17 @@ from maxwell.gateway.shared.providers import (
     AZURE,
     BEDROCK,
     GEMINI,
+    MANTLE_ADDRESSES,
     OLLAMA_PORT,
     PROVIDERS,
+    SERVERS_SEGMENT,
+    SERVERS_VARIABLE,
+    TABLE_VARIABLES,
     ProviderSpec,
+    known_providers,
+    listed_names,
+    provider_spec,
+    server_variables,
 )
 
 if TYPE_CHECKING:
@@ -48,10 +57,7 @@ _SDK_SETTING: Final = re.compile(
     r"(?:KEY|TOKEN|SECRET|URL|BASE|ENDPOINT|HEADERS|PROFILE|FILE|DIR)"
 )
 """Matches SDK credentials and settings that could bypass the gateway, but not `OPENAI_LOG`."""
-_TABLE_VARIABLES: Final = frozenset(
-    variable for spec in PROVIDERS.values() for variable in (*spec.credentials, *spec.addresses)
-)
-_ROUTING_VARIABLES: Final = _TABLE_VARIABLES | {ACCESS_KEY, PACKED_VARIABLE}
+_ROUTING_VARIABLES: Final = TABLE_VARIABLES | {ACCESS_KEY, PACKED_VARIABLE, SERVERS_VARIABLE}
 _VERTEX_SWITCHES: Final = ("GOOGLE_GENAI_USE_VERTEXAI", "GOOGLE_GENAI_USE_ENTERPRISE")
 _PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy")
 _HEADER: Final = r"([A-Za-z0-9!#$%&'*+.^_`|~-]+)[ \t]*:[ \t]*([\t\x20-\x7e\x80-\xff]*)"
@@ -65,16 +71,24 @@ def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
     """
     from maxwell.gateway.shared.billing_ipc import Provider
 
-    if unknown := _skipped(environ) - PROVIDERS.keys():
+    known = known_providers(environ)
+    if invalid := listed_names(environ, SERVERS_VARIABLE) - known.keys():
+        raise ConfigError(
+            f"{SERVERS_VARIABLE} cannot name a server {min(invalid)[:80]!r}",
+            code="MX1050",
+            hint="use a letter and up to 39 letters, digits or underscores, and not the prefix of "
+            "Maxwell's or a built-in provider's variables",
+        )
+    if unknown := _skipped(environ) - known.keys():
         raise ConfigError(
             f"{SKIP_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
             code="MX1050",
-            hint=f"use one of: {', '.join(PROVIDERS)}",
+            hint=f"use one of: {', '.join(known)}",
         )
     routed = _routed(environ)
     return {
         name: _provider(name, environ) if name in routed else Provider(spec.address, {}, False)
-        for name, spec in PROVIDERS.items()
+        for name, spec in known.items()
     }
 
 
@@ -105,7 +119,7 @@ def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
         variable
         for spec in routed.values()
         if not _needs_real_key(spec, environ)
-        for variable in (*spec.credentials, *spec.addresses)
+        for variable in spec.variables
     }
     skipped = _skipped(environ)
     settings = filter(None, map(_SDK_SETTING.fullmatch, environ))
@@ -125,14 +139,14 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
     result = without_keys(environ)
     visible = without_keys(source)
     for spec in _routed(source).values():
-        for variable in (*spec.credentials, *spec.addresses):
+        for variable in spec.variables:
             result.pop(variable, None)
         keys = {name: source[name] for name in _nonempty(spec.credentials, source)}
         result |= keys
         if _needs_real_key(spec, source) and any(environ.get(name) != keys[name] for name in keys):
             variable, suffix = next(iter(spec.addresses.items()))
             result[variable] = spec.address + suffix
-    for switch in (SKIP_VARIABLE, CANCEL_VARIABLE, *_VERTEX_SWITCHES):
+    for switch in (SKIP_VARIABLE, CANCEL_VARIABLE, SERVERS_VARIABLE, *_VERTEX_SWITCHES):
         result.pop(switch, None)
         visible.pop(switch, None)
     result |= {name: value for name, value in source.items() if name not in visible}
@@ -163,7 +177,8 @@ def gateway_key(environ: Mapping[str, str]) -> str:
     """Returns the gateway key in an environment built by `variables`, or an empty string."""
     address = environ.get(GATEWAY_VARIABLE)
     prefix = f"{address}/"
-    for name in sorted(_TABLE_VARIABLES.intersection(environ) if address else ()):
+    names = TABLE_VARIABLES | server_variables(environ)
+    for name in sorted(names.intersection(environ) if address else ()):
         key = environ[name].removeprefix(prefix).partition("/")[0]
         if key.startswith(KEY_PREFIX):
             return key
@@ -178,7 +193,7 @@ def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) ->
             signing = (*SIGNING_VARIABLES[:2], *_nonempty(SIGNING_VARIABLES, environ))
             found |= dict.fromkeys(signing, key)
         else:
-            found |= _substitute_keys(key, environ, PROVIDERS[name])
+            found |= _substitute_keys(key, environ, provider_spec(name))
     return found
 
 
@@ -206,7 +221,7 @@ def variables(
     address = f"http://127.0.0.1:{port}"
     found = {GATEWAY_VARIABLE: address}
     for name in names:
-        spec = PROVIDERS[name]
+        spec = provider_spec(name)
         needs_real_key = _needs_real_key(spec, environ)
         if name == BEDROCK:
             found |= token_substitute(environ, f"{address}/{key}/{name}")
@@ -214,9 +229,13 @@ def variables(
             found |= _substitute_keys(key, environ, spec)
         # Clients that will not send the gateway key in a header get it as part of the URL.
         base = f"{address}/{key}" if needs_real_key or spec.key_optional else address
+        if name not in PROVIDERS:
+            base += f"/{SERVERS_SEGMENT}"
         for variable, suffix in spec.addresses.items():
             path = _azure_path(environ.get(variable, "")) if name == AZURE else suffix
             found[variable] = f"{base}/{name}{spec.mount}{path}"
+    if servers := {*names, *listed_names(environ, SERVERS_VARIABLE)} - PROVIDERS.keys():
+        found[SERVERS_VARIABLE] = ",".join(sorted(servers))
     if any(environ.get(name) or environ.get(name.upper()) for name in _PROXIES):
         # Clients would otherwise send loopback requests to the proxy.
         known = environ.get("no_proxy") or environ.get("NO_PROXY") or ""
@@ -233,22 +252,23 @@ def _nonempty(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
 
 
 def _skipped(environ: Mapping[str, str]) -> set[str]:
-    skipped = set(environ.get(SKIP_VARIABLE, "").lower().replace(",", " ").split())
+    skipped = listed_names(environ, SKIP_VARIABLE)
     if any(environ.get(name, "").lower() in {"1", "true"} for name in _VERTEX_SWITCHES):
         skipped.add(GEMINI)  # google-genai sends the key to Vertex AI, which is not routed
     return skipped
 
 
 def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
-    """Returns the providers that have a custom address, or a key for their default address."""
+    """Returns the providers that are named, or have a custom address or a key."""
     if _ROUTING_VARIABLES.isdisjoint(environ):
         return {}
     skipped = _skipped(environ)
     return {
         name: spec
-        for name, spec in PROVIDERS.items()
+        for name, spec in known_providers(environ).items()
         if name not in skipped
-        if (bedrock_settings(environ) if name == BEDROCK else _is_configured(spec, environ))
+        if name not in PROVIDERS
+        or (bedrock_settings(environ) if name == BEDROCK else _is_configured(spec, environ))
     }
 
 
@@ -272,9 +292,15 @@ def _provider(name: str, environ: Mapping[str, str]) -> Provider:
 
     if name == BEDROCK:
         return _bedrock_provider(bedrock_settings(environ))
-    spec = PROVIDERS[name]
+    spec = provider_spec(name)
     headers = _headers(name, environ)
     configured = _nonempty(spec.addresses, environ)
+    if not (configured or spec.address):
+        raise ConfigError(
+            f"{SERVERS_VARIABLE} names {name}, but {next(iter(spec.addresses))} is not set",
+            code="MX1050",
+            hint="set it to the server's URL, such as http://localhost:8000/v1",
+        )
     if not configured:
         return Provider(spec.address, headers, ready=True)
     variable = configured[0]
@@ -298,7 +324,13 @@ def _bedrock_provider(settings: Mapping[str, str]) -> Provider:
         _url_path(variable, url, example)
     names = SIGNING_VARIABLES if ACCESS_KEY in settings else ()
     keys = tuple(_key(name, settings) for name in names)
-    return Provider(url, _headers(BEDROCK, settings), ready=True, signing_keys=keys, region=region)
+    mantle: dict[str, str] = {}
+    for variable in _nonempty(MANTLE_ADDRESSES, settings):
+        path = MANTLE_ADDRESSES[variable]
+        mantle[path] = settings[variable].rstrip("/")
+        _url_path(variable, mantle[path], mantle_address(region) + path)
+    headers = _headers(BEDROCK, settings)
+    return Provider(url, headers, ready=True, signing_keys=keys, region=region, mantle=mantle)
 
 
 def _url_path(variable: str, url: str, example: str) -> str:
@@ -332,7 +364,7 @@ def _ollama_url(value: str) -> str:
 
 
 def _headers(name: str, environ: Mapping[str, str]) -> dict[str, str]:
-    spec = PROVIDERS[name]
+    spec = provider_spec(name)
     lines = environ.get(f"{name.upper()}_CUSTOM_HEADERS", "").splitlines()
     headers = {m[1]: m[2] for line in lines if (m := re.fullmatch(_HEADER, line.strip()))}
     sources = dict(spec.headers)

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 OPENAI: Final = "openai"
 ANTHROPIC: Final = "anthropic"
@@ -14,6 +18,17 @@ GEMINI: Final = "gemini"
 OLLAMA: Final = "ollama"
 OPENROUTER: Final = "openrouter"
 OLLAMA_PORT: Final = 11434
+
+SERVERS_VARIABLE: Final = "MAXWELL_GATEWAY_SERVERS"
+"""Comma-separated names of further OpenAI-compatible servers."""
+SERVERS_SEGMENT: Final = "servers"
+"""Precedes such a server's name in the gateway's URL."""
+_SERVER_NAME: Final = re.compile(r"(?!maxwell$)[a-z][a-z0-9_]{0,39}")
+MANTLE_ADDRESSES: Final = {
+    "ANTHROPIC_BEDROCK_MANTLE_BASE_URL": "/anthropic",
+    "AWS_BEDROCK_BASE_URL": "/openai/v1",
+}
+"""The variables and paths of Bedrock's second host, which serves Anthropic's and OpenAI's APIs."""
 
 NAME_LENGTH_MAX: Final = 200
 """The longest model name that is looked up or billed."""
@@ -55,6 +70,11 @@ class ProviderSpec(msgspec.Struct, frozen=True):
     def credentials(self) -> tuple[str, ...]:
         """The variables that hold a secret."""
         return self.keys + self.tokens
+
+    @property
+    def variables(self) -> tuple[str, ...]:
+        """The variables that hold a secret or a base URL."""
+        return (*self.credentials, *self.addresses)
 
 
 def _compatible(
@@ -111,6 +131,7 @@ PROVIDERS: Final = {
             "AWS_ENDPOINT_URL_BEDROCK_RUNTIME": "",
             "ANTHROPIC_BEDROCK_BASE_URL": "",
             "AWS_BEDROCK_RUNTIME_ENDPOINT": "",
+            **MANTLE_ADDRESSES,
         },
         protocols=(BEDROCK,),
         price_id="aws",
@@ -145,3 +166,40 @@ PROVIDERS: Final = {
     ),
     "xai": _compatible("https://api.x.ai/v1", "XAI", price_id="x-ai"),
 }
+TABLE_VARIABLES: Final = frozenset(name for spec in PROVIDERS.values() for name in spec.variables)
+
+
+def provider_spec(name: str) -> ProviderSpec:
+    """Describes a built-in provider, or a named server with Inspect's and LiteLLM's variables."""
+    if name in PROVIDERS:
+        return PROVIDERS[name]
+    prefix = name.upper()
+    addresses = {f"{prefix}_BASE_URL": "", f"{prefix}_API_BASE": ""}
+    return ProviderSpec("", (f"{prefix}_API_KEY",), addresses, mount="/v1")
+
+
+def listed_names(environ: Mapping[str, str], variable: str) -> set[str]:
+    """Returns the provider names in a comma-separated variable, in their standard spelling."""
+    return set(environ.get(variable, "").lower().replace("-", "_").replace(",", " ").split())
+
+
+def is_server_name(name: str) -> bool:
+    """Returns whether a name is well formed, and shares no variable with a built-in provider."""
+    is_valid = _SERVER_NAME.fullmatch(name) is not None
+    return is_valid and TABLE_VARIABLES.isdisjoint(provider_spec(name).variables)
+
+
+def named_servers(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
+    """Returns the servers that `SERVERS_VARIABLE` adds, without those that have an invalid name."""
+    names = sorted(listed_names(environ, SERVERS_VARIABLE))
+    return {name: provider_spec(name) for name in names if is_server_name(name)}
+
+
+def known_providers(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
+    """Returns the built-in providers and the named servers."""
+    return PROVIDERS | named_servers(environ)
+
+
+def server_variables(environ: Mapping[str, str]) -> frozenset[str]:
+    """Returns the variables that hold the keys and base URLs of the named servers."""
+    return frozenset(name for spec in named_servers(environ).values() for name in spec.variables)

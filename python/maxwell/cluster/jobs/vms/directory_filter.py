@@ -7,7 +7,7 @@ import stat
 from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.gateway.shared.providers import PROVIDERS
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE, known_providers
 from maxwell.vm.files.share_tree import relative_paths
 from maxwell.vm.files.shares import plan_shares
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
     from maxwell.file_trees.archive.directory_walk import TreeEntry
 
-_PLACEHOLDERS: Final = {
-    name: f"masked-by-maxwell-{name}"
-    for spec in PROVIDERS.values()
-    for name in (*spec.credentials, *spec.addresses)
-}
-"""Stand-ins for provider settings. The executing node replaces them with its gateway's."""
+
+def _placeholders() -> dict[str, str]:
+    """Returns stand-ins for provider settings, which the executing node replaces."""
+    specs = known_providers(os.environ).values()
+    masked = {name: f"masked-by-maxwell-{name}" for spec in specs for name in spec.variables}
+    return masked | {SERVERS_VARIABLE: os.environ.get(SERVERS_VARIABLE, "")}
 
 
 class VmDirectoryFilter:
@@ -48,7 +48,7 @@ class VmDirectoryFilter:
         env_files = tuple(str(directory / name) for name in masked_files)
         confinement = Confinement(kept=(str(state.absolute()),), env_files=env_files)
         (share,) = plan_shares(
-            directory, (), os.environ, confinement, _PLACEHOLDERS, patterns=patterns
+            directory, (), os.environ, confinement, _placeholders(), patterns=patterns
         )
         self.excluded: Final = frozenset(relative_paths(share, share.excluded))
         self.replaced: Final = {os.path.relpath(p, directory): data for p, data in share.replaced}

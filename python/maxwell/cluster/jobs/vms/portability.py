@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config.job_rules import requests_vm
 from maxwell.gateway.engine.bypass.bypass_detection import provider_variables
+from maxwell.gateway.shared.providers import server_variables
 from maxwell.util.host_port import parse_allowlist
 from maxwell.util.ip_classification import is_loopback
 
@@ -29,7 +30,8 @@ def is_plain_vm(submission: Submission) -> bool:
 
 def pin_reason(submission: Submission, config: ProcessConfig) -> str:
     """Returns why a VM would behave differently as a cluster job, or an empty string."""
-    keys = provider_variables(name for name, value in config.env if value)
+    env = dict(config.env)
+    keys = provider_variables(filter(env.get, env), server_variables(env))
     hosts = parse_allowlist(config.allow_hosts)
     stdin = str(config.stdin or "")
     reasons = {

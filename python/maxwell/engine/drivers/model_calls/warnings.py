@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.engine.bypass.bypass_detection import bypass_warnings, withheld_key_warnings
+from maxwell.gateway.engine.bypass.codex_command import codex_warnings
 from maxwell.gateway.shared.environment import is_set_up, without_keys
 from maxwell.records.limit_pairs import mismatch_warnings
 from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, is_local_server
@@ -29,6 +30,7 @@ def start_warnings(
         is_payer_limited: its grant or account has a dollar limit.
     """
     warnings = mismatch_warnings("--energy-max", config.energy_max_uj, config.spend_max_microusd)
+    warnings += codex_warnings(config.command)
     if config.confine:
         return warnings + (_allowed_host_warnings(config, environ) if config.allow_hosts else [])
     visible, cwd = without_keys(environ), config.folder or Path()

@@ -16,7 +16,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
 
 class SettingsFile(NamedTuple):
@@ -91,14 +91,14 @@ _HARMLESS: Final = re.compile(r"\s*|null|false|0|\*|\$\w+|\$?\{\{? ?(?:env:|inpu
 _LITERAL: Final = re.compile(r"\s*(?:true|-?\d[\d.eE+-]*)")
 
 
-def find_settings(text: str, file: SettingsFile) -> Iterator[Setting]:
+def find_settings(text: str, file: SettingsFile, servers: Container[str] = ()) -> Iterator[Setting]:
     """Yields the provider settings in a file's text, in order and in linear time.
 
     This includes assignments inside strings, such as an MCP server's arguments, and in comments.
     """
     names = list(_NAME.finditer(text))
     variables = {match["name"]: _variable(match["name"], file) for match in names}
-    providers = provider_variables(variables.values())
+    providers = provider_variables(variables.values(), servers)
     end = 0
     for match in names:
         name = match["name"]

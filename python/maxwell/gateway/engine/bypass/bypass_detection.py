@@ -11,6 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.engine.bypass.codex_command import RECIPE
 from maxwell.gateway.shared.aws_settings import REGION_VARIABLES
 from maxwell.gateway.shared.environment import (
     GATEWAY_VARIABLE,
@@ -19,10 +20,10 @@ from maxwell.gateway.shared.environment import (
     is_set_up,
     without_keys,
 )
-from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS
+from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS, SERVERS_VARIABLE, server_variables
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 _VENDORS: Final = """
     AI21 AI_GATEWAY AIHUBMIX AIML ALEPH_ALPHA ALEPHALPHA AMAZON_NOVA ANTHROPIC ANYSCALE ARK
@@ -84,28 +85,38 @@ _SCAN_BYTES_MAX: Final = 128 << 10
 _NAMES_SHOWN: Final = 12
 
 
-def is_provider_key(name: str) -> bool:
-    """Returns whether a variable holds a model provider's credential, judging by its name."""
+def is_provider_key(name: str, servers: Container[str] = ()) -> bool:
+    """Returns whether a variable holds a model provider's credential, judging by its name.
+
+    `servers` is the result of `server_variables`.
+    """
     name = name.upper()  # pydantic-settings ignores case
+    if name in servers:
+        return name.endswith("_KEY")
     if len(name) > _NAME_LENGTH_MAX or _SETTING.search(name):
         return False
     return name in _OTHER_KEYS or bool(_KEY_SUFFIX.search(name) and _PROVIDER_WORD.search(name))
 
 
-def provider_variables(names: Iterable[str]) -> set[str]:
+def provider_variables(names: Iterable[str], servers: Container[str] = ()) -> set[str]:
     """Returns the names in `names` that are provider keys, or URLs that the gateway replaces."""
     upper = {name: name.upper() for name in names if len(name) <= _NAME_LENGTH_MAX}
     unrouted = without_keys(dict.fromkeys(upper.values(), "set"))
-    return {name for name in upper if upper[name] not in unrouted or is_provider_key(name)}
+    return {
+        name
+        for name, variable in upper.items()
+        if variable not in unrouted or variable in servers or is_provider_key(name)
+    }
 
 
 def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Selects the variables that hold the gateway's key or address, or Bedrock's region."""
+    """Selects the variables with the gateway's key, address or servers, or Bedrock's region."""
     address = environ.get(GATEWAY_VARIABLE)
     found = {
         name: value
         for name, value in environ.items()
-        if address and f"{value}/".startswith((KEY_PREFIX, f"{address}/"))
+        if address
+        if name == SERVERS_VARIABLE or f"{value}/".startswith((KEY_PREFIX, f"{address}/"))
     }
     if not found.keys().isdisjoint(PROVIDERS[BEDROCK].addresses):
         found |= {name: environ[name] for name in REGION_VARIABLES if name in environ}
@@ -179,6 +190,11 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
         warnings.append(
             f"model calls made with {join_names(keys)} bypass the gateway and are not counted or "
             "limited; use --confine to block them"
+            + (
+                f", or set OPENAI_API_KEY instead and run {RECIPE} PROMPT"
+                if "CODEX_API_KEY" in keys
+                else ""
+            )
         )
     remaining_bytes = _SCAN_BYTES_MAX
     for path in env_files(cwd, argv):
@@ -189,7 +205,7 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
         remaining_bytes -= len(data or b"")
         if data is None:
             finding = UNCHECKED
-        elif names := provider_variables(assigned_variables(data)):
+        elif names := provider_variables(assigned_variables(data), server_variables(environ)):
             finding = f"sets {join_names(names)}"
         else:
             continue

@@ -34,6 +34,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     provider_variables,
     read_regular_file,
 )
+from maxwell.gateway.shared.providers import server_variables
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -75,6 +76,7 @@ def stored_credential_warnings(
     cwd = Path(os.path.realpath(cwd))
     home = Path(environ.get("HOME") or os.path.expanduser("~"))
     warnings = list(_cloud_warnings(environ, cwd, home))
+    named = server_variables(environ)
     server_paths: list[str] = []
     findings: dict[Path, frozenset[str] | None] = {}
     remaining_bytes = _SCAN_BYTES_MAX
@@ -87,7 +89,7 @@ def stored_credential_warnings(
                 findings[path] = None
                 continue
             remaining_bytes -= size
-            findings[path], paths = _scan(data, file)
+            findings[path], paths = _scan(data, file, named)
             server_paths += paths
 
     checked = set(env_files(cwd, argv))
@@ -101,7 +103,7 @@ def stored_credential_warnings(
             elif data is None:
                 findings[path] = None
             else:
-                findings[path] = (names & CLOUD_VARIABLES).union(provider_variables(names))
+                findings[path] = (names & CLOUD_VARIABLES).union(provider_variables(names, named))
 
     for path, found in sorted(findings.items()):
         if found is None or found:
@@ -178,17 +180,17 @@ def _candidates(
 
 
 @lru_cache(maxsize=_FILES_MAX)  # the jobs of a batch or a fleet share their files
-def _scan(data: bytes, file: SettingsFile) -> _Findings:
+def _scan(data: bytes, file: SettingsFile, named: frozenset[str]) -> _Findings:
     text = data.decode(detect_encoding(data), "replace")
     if file.path.endswith(".env"):
         names = assigned_variables(data)
-        return _Findings((names & CLOUD_VARIABLES).union(provider_variables(names)), ())
+        return _Findings((names & CLOUD_VARIABLES).union(provider_variables(names, named)), ())
     servers = _SERVERS.search(text)
     words = (match[1] for match in _SERVER_PATH.finditer(text, servers.end())) if servers else ()
     return _Findings(
         frozenset(
             setting.name
-            for setting in find_settings(text, file)
+            for setting in find_settings(text, file, named)
             if not _is_comment(text, setting.span[0])
         ),
         tuple(islice(filter(_IS_PATH.search, words), _SERVER_PATHS_MAX)),

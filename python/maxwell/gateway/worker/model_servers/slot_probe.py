@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.shared.providers import ANTHROPIC, OPENAI
+from maxwell.gateway.shared.providers import ANTHROPIC
 from maxwell.gateway.worker.parsing.json_values import as_count
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ _SLOTS_MAX: Final = 4_096
 
 def may_have_slots(upstream: Upstream, model: str) -> bool:
     """Returns whether a provider that has not been asked yet is, or may be, llama.cpp."""
-    if upstream.slots is not None or upstream.name not in {OPENAI, ANTHROPIC}:
+    if upstream.slots is not None or not (upstream.is_generic or upstream.name == ANTHROPIC):
         return False
     is_local = upstream.address.startswith("http:") and not upstream.terms(model).is_published
     return is_local or upstream.is_llama_cpp

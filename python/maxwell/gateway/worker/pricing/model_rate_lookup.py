@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from maxwell.gateway.shared.billing_ipc import FALLBACK_NAME, TariffEntry
-from maxwell.gateway.shared.providers import AZURE, NAME_LENGTH_MAX, OLLAMA, OLLAMA_PORT, PROVIDERS
+from maxwell.gateway.shared.providers import (
+    AZURE,
+    NAME_LENGTH_MAX,
+    OLLAMA,
+    OLLAMA_PORT,
+    PROVIDERS,
+    provider_spec,
+)
 from maxwell.gateway.shared.server_selection import loopback_address
 from maxwell.gateway.shared.tariff_file import MONEY_EXAMPLE, TIERS, dearest_names
 from maxwell.gateway.worker.pricing.energy_estimates import (
@@ -139,12 +146,17 @@ class Tariff:
         is_latest = model.lower().endswith(":latest")
         names = [model, model.rpartition(":")[0] if is_latest else model]
         patterns = self._patterns.matching(names)
+        if provider not in PROVIDERS:  # Two servers may sell one model at different prices.
+            own = [f"{provider}/{name}" for name in names]
+            matching = self._patterns.matching(own)
+            patterns = [*(one for one in matching if one.startswith(f"{provider}/")), *patterns]
+            names = own + names
         alias = next((one.model for name in (*names, *patterns) for one in self._matches(name)), "")
         model = alias or model
         if is_local := _is_local(model, provider, address):
             prices, listed_as = _LOCAL, model
         else:
-            prices = find_prices(model, address, PROVIDERS[provider].price_id or provider)
+            prices = find_prices(model, address, provider_spec(provider).price_id or provider)
             listed_as = model if prices is None else prices.model_id
         output_max = find_output_max(model) or find_output_max(listed_as)
         terms = ModelRates(

@@ -7,8 +7,14 @@ import re
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.shared.aws_settings import REGION, has_botocore, regional_address
+from maxwell.gateway.shared.aws_settings import (
+    REGION,
+    has_botocore,
+    mantle_address,
+    regional_address,
+)
 from maxwell.gateway.shared.environment import KEY_PREFIX, SKIP_VARIABLE
+from maxwell.gateway.shared.providers import MANTLE_ADDRESSES
 from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.util.install_hints import extra_command
 
@@ -47,6 +53,19 @@ def destination(provider: Provider, headers: Mapping[str, str]) -> tuple[str, st
     return regional_address(region) if is_default else provider.address, region
 
 
+def endpoint(provider: Provider, headers: Mapping[str, str], path: str) -> tuple[str, str, str]:
+    """Returns the URL for a client's request, and the region and service to sign it for."""
+    address, region = destination(provider, headers)
+    prefix = next(filter(path.startswith, MANTLE_ADDRESSES.values()), "")
+    custom = provider.mantle.get(prefix, "")
+    # OpenAI's client reads one variable for both hosts.
+    is_runtime = (
+        not prefix or "bedrock-runtime" in custom or "/bedrock/" in headers.get("Authorization", "")
+    )
+    base = custom or (address if is_runtime else mantle_address(region)) + prefix
+    return base + path.removeprefix(prefix), region, "bedrock" if is_runtime else "bedrock-mantle"
+
+
 def placeholder_credentials(key: str) -> dict[str, str]:
     """Returns a gateway key in the format of a container's credentials; see `token_substitute`."""
     fields = dict.fromkeys(("AccessKeyId", "SecretAccessKey", "Token"), key)
@@ -54,7 +73,13 @@ def placeholder_credentials(key: str) -> dict[str, str]:
 
 
 async def authorize(
-    provider: Provider, region: str, method: str, url: str, headers: CIMultiDict[str], data: bytes
+    provider: Provider,
+    region: str,
+    service: str,
+    method: str,
+    url: str,
+    headers: CIMultiDict[str],
+    data: bytes,
 ) -> None:
     """Replaces the client's signature in `headers`, unless they already have a bearer token."""
     for name in _SIGNATURE_HEADERS:
@@ -64,16 +89,24 @@ async def authorize(
         signed = {k.lower(): v for k, v in headers.items() if k.lower().startswith("x-amz")}
         # Importing botocore and hashing a large body would block the event loop.
         headers.update(
-            await asyncio.to_thread(_sign, provider.signing_keys, region, method, url, signed, data)
+            await asyncio.to_thread(
+                _sign, provider.signing_keys, region, service, method, url, signed, data
+            )
         )
 
 
 def _sign(
-    keys: tuple[str, ...], region: str, method: str, url: str, headers: dict[str, str], data: bytes
+    keys: tuple[str, ...],
+    region: str,
+    service: str,
+    method: str,
+    url: str,
+    headers: dict[str, str],
+    data: bytes,
 ) -> dict[str, str]:
     auth, awsrequest, credentials = (
         import_module(f"botocore.{name}") for name in ("auth", "awsrequest", "credentials")
     )
     request = awsrequest.AWSRequest(method, url, headers, data)
-    auth.SigV4Auth(credentials.Credentials(*keys), "bedrock", region).add_auth(request)
+    auth.SigV4Auth(credentials.Credentials(*keys), service, region).add_auth(request)
     return dict(request.headers.items())

@@ -13,7 +13,14 @@ from weakref import WeakValueDictionary
 import msgspec
 from yarl import URL
 
-from maxwell.gateway.shared.providers import AZURE, BEDROCK, OPENAI, OPENROUTER, PROVIDERS
+from maxwell.gateway.shared.providers import (
+    AZURE,
+    BEDROCK,
+    OPENAI,
+    OPENROUTER,
+    PROVIDERS,
+    provider_spec,
+)
 from maxwell.gateway.worker.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.worker.parsing.json_values import as_count, as_object, decode
 from maxwell.gateway.worker.parsing.offload import is_large
@@ -103,7 +110,8 @@ class Upstream:
     """Sends requests to one provider.
 
     Attributes:
-        name: a key of `PROVIDERS`.
+        name: a key of `PROVIDERS`, or a named server.
+        is_generic: whether any OpenAI-compatible server may be behind that name.
         address: the base URL.
         history: sizes of earlier requests and of stored input.
         prompts: by the number of the conversation.
@@ -134,7 +142,9 @@ class Upstream:
         self._missing_paths = learned.missing_paths
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._host = urlsplit(provider.address).netloc
+        self._spec = provider_spec(name)
         self.name = name
+        self.is_generic = name == OPENAI or name not in PROVIDERS
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
         self.stops_billing = self.is_llama_cpp = False
@@ -184,9 +194,9 @@ class Upstream:
         """Returns candidate parameter names for a chat output token limit, in retry order."""
         if known := self.facts(model).chat_keys:
             return [known]
-        if PROVIDERS[self.name].max_tokens_only:
+        if self._spec.max_tokens_only:
             return [_OLD_KEY, _NEW_KEY]
-        is_known = self.name != OPENAI or self._host.endswith((".openai.com", ".azure.com"))
+        is_known = not self.is_generic or self._host.endswith((".openai.com", ".azure.com"))
         if is_known or _REJECTS_OLD_KEY.search(model):
             return [_NEW_KEY, _OLD_KEY]
         # An unknown server may silently ignore either key.
@@ -224,7 +234,7 @@ class Upstream:
         headers = upstream_headers(
             request.headers,
             self._provider.headers,
-            forwards_credentials=PROVIDERS[self.name].key_optional,
+            forwards_credentials=self._spec.key_optional,
         )
         dropped = {"key"}
         if is_extra:
@@ -234,10 +244,12 @@ class Upstream:
         url = base + path.removeprefix(self._provider.replaced_prefix)
         params = [(name, value) for name, value in request.query.items() if name not in dropped]
         if self.name == BEDROCK:
-            address, region = aws_signing.destination(self._provider, request.headers)
+            url, region, service = aws_signing.endpoint(self._provider, request.headers, path)
             # The signature covers the URL exactly as it is sent.
-            url = address + path + (f"?{urlencode(params, quote_via=quote)}" if params else "")
-            await aws_signing.authorize(self._provider, region, request.method, url, headers, data)
+            url += f"?{urlencode(params, quote_via=quote)}" if params else ""
+            await aws_signing.authorize(
+                self._provider, region, service, request.method, url, headers, data
+            )
         try:
             target = (
                 URL(url, encoded=True) if self.name == BEDROCK else URL(url).extend_query(params)

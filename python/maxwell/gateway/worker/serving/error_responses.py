@@ -20,6 +20,7 @@ _KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
     "size": (413, _INVALID, "request_too_large", "request_too_large", "INVALID_ARGUMENT"),
     "model": (404, _INVALID, "model_not_found", "not_found_error", "NOT_FOUND"),
     "length": (400, _INVALID, "context_length_exceeded", _INVALID, "INVALID_ARGUMENT"),
+    "upgrade": (426, _INVALID, None, _INVALID, "UNIMPLEMENTED"),  # Codex then uses HTTP at once.
     "busy": (429, "requests", "rate_limit_exceeded", "rate_limit_error", "RESOURCE_EXHAUSTED"),
     "failed": (500, "server_error", None, "api_error", "INTERNAL"),
     "unreachable": (502, "server_error", None, "api_error", "UNAVAILABLE"),

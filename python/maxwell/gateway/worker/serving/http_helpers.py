@@ -163,13 +163,15 @@ def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> 
     )
 
 
-def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
+def refusal_response(request: web.BaseRequest, refusal: Refusal, protocol: str) -> web.Response:
     """Builds an SDK-compatible error response that disables retries for permanent errors."""
     headers = {} if refusal.may_retry else {"x-should-retry": "false"}
     if wait_ms := refusal.retry_after_ms:
         headers = {"retry-after": str(-(-wait_ms // 1_000)), "retry-after-ms": str(wait_ms)}
+    # Codex ignores that header and retries a 402, but not a 400.
+    is_codex = request.headers.get("User-Agent", "").lower().startswith("codex")
     return web.Response(
-        status=refusal.status,
+        status=400 if is_codex and refusal.status == 402 else refusal.status,
         body=refusal.body(protocol),
         content_type="application/json",
         headers=headers,

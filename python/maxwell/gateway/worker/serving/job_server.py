@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from maxwell.gateway.shared.aws_settings import CREDENTIALS_PATH
 from maxwell.gateway.shared.billing_ipc import LINE_BYTES_MAX
 from maxwell.gateway.shared.environment import job_prefix
-from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, PROVIDERS
+from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, provider_spec
 from maxwell.gateway.worker.calls.budget_client import BudgetClient
 from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.calls.hosted_features import admit_features
@@ -114,7 +114,7 @@ class JobServer:
         except Refusal as refusal:
             if upstream := self._upstreams.get(route.provider):
                 refusal.message = upstream.redactor.text(refusal.message)
-            return refusal_response(refusal, route.protocol)
+            return refusal_response(request, refusal, route.protocol)
         finally:
             self._tasks.remove(task)
 
@@ -183,6 +183,8 @@ class JobServer:
             response = await self._transformers.describe(request, route)
             if response is not None:
                 return response
+        if route.path.endswith("/responses") and "Sec-WebSocket-Key" in request.headers:
+            raise Refusal("upgrade", "Maxwell's gateway does not serve WebSockets; use HTTP")
         if route.is_free:
             return await forward_free(
                 request, route._replace(key=key), self._upstream(route.provider)
@@ -246,7 +248,7 @@ class JobServer:
 
     def _upstream(self, name: str) -> Upstream:
         if (provider := self._setup.providers.get(name)) is None:
-            spec = PROVIDERS[name]
+            spec = provider_spec(name)
             variable = spec.keys[0] if spec.address else next(iter(spec.addresses))
             raise Refusal(
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"

@@ -7,7 +7,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
 from maxwell.gateway.shared.environment import KEY_PREFIX
-from maxwell.gateway.shared.providers import ANTHROPIC, BEDROCK, GEMINI, OLLAMA, OPENAI, PROVIDERS
+from maxwell.gateway.shared.providers import (
+    ANTHROPIC,
+    BEDROCK,
+    GEMINI,
+    OLLAMA,
+    OPENAI,
+    PROVIDERS,
+    SERVERS_SEGMENT,
+    is_server_name,
+    provider_spec,
+)
 from maxwell.gateway.worker.protocols import (
     anthropic,
     bedrock,
@@ -36,7 +46,7 @@ _TOKENIZER: Final = "/tokenize|/detokenize|/tokenize-text"
 """vLLM and llama.cpp serve the first two beside `/v1`, and xAI the third below it."""
 _PREFIXES: Final = {
     OPENAI: rf"(?:/openai)?(?:/v1)?(?:/deployments/(?P<model>{_ID}))?",
-    ANTHROPIC: "/v1",
+    ANTHROPIC: "(?:/anthropic)?/v1",
     BEDROCK: "",
     GEMINI: r"(?:/v1(?:alpha|beta)?)?",
     OLLAMA: "/api",
@@ -108,7 +118,7 @@ class Route(NamedTuple):
     """The provider and endpoint that a request path resolves to.
 
     Attributes:
-        provider: a key of `PROVIDERS`; empty if the path matches none.
+        provider: a key of `PROVIDERS` or a named server; empty if the path matches none.
         protocol: the wire protocol, which determines the error format.
         key: the gateway key, if the path includes it.
         path: the path relative to the provider's base URL.
@@ -131,17 +141,19 @@ class Route(NamedTuple):
 
 
 def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
-    """Resolves a request path of the form `[/KEY]/PROVIDER/ENDPOINT` to a `Route`.
+    """Resolves a request path of the form `[/KEY][/servers]/PROVIDER/ENDPOINT` to a `Route`.
 
     For an unknown endpoint, the route's `api` is None and `is_free` is False.
     """
     segments = [segment for segment in path.split("/") if segment]
     key = segments.pop(0) if segments and segments[0].startswith(KEY_PREFIX) else ""
     name = segments.pop(0) if segments and segments[0] in PROVIDERS else ""
+    if not name and segments[1:] and segments[0] == SERVERS_SEGMENT and is_server_name(segments[1]):
+        _, name, *segments = segments
     path = "/" + "/".join(segments)
     if not name or ".." in segments or "." in segments:
         return Route("", OPENAI, key, path)
-    spec = PROVIDERS[name]
+    spec = provider_spec(name)
     if spec.mount and method == "POST" and re.fullmatch(_TOKENIZER, path):
         return Route(name, OPENAI, key, path, is_free=True, is_unversioned=True)
     path = path.removeprefix(spec.mount)
@@ -150,7 +162,9 @@ def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
         if path.startswith(f"{suffix * 2}/"):
             path = path.removeprefix(suffix)
     line = f"{method} {path}"
-    for protocol in spec.protocols:
+    is_mantle = name == BEDROCK and path.startswith(("/anthropic/v1/", "/openai/v1/"))
+    protocols = segments[:1] if is_mantle else spec.protocols
+    for protocol in protocols:
         for pattern, api in _PATTERNS[protocol]:
             if match := pattern.fullmatch(line):
                 model = match.groupdict().get("model")
@@ -160,7 +174,7 @@ def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
         if not is_confined and re.fullmatch(_UNCONFINED_ONLY[protocol], line, re.ASCII):
             path = _bedrock_path(path) if protocol == BEDROCK else path
             return Route(name, protocol, key, path, is_free=True)
-    return Route(name, spec.protocols[0], key, path)
+    return Route(name, protocols[0], key, path)
 
 
 def _bedrock_path(path: str) -> str:

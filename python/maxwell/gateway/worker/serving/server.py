@@ -194,7 +194,7 @@ class Server:
                 raise invalid_key()
             job.connections.adopt(connection)
         except Refusal as refusal:
-            response = refusal_response(refusal, route.protocol)
+            response = refusal_response(request, refusal, route.protocol)
             response.force_close()
             return response
         finally:
