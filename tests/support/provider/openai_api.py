@@ -138,6 +138,9 @@ def create_response(request: Request) -> dict | Stream:
     if tool := request.tool_call(body.get("tools") or [], '"function_call_output"'):
         item = {"type": "function_call", "id": f"fc_{request.number}", "name": tool[0]}
         item |= {"call_id": f"call_{request.number}", "arguments": json.dumps(tool[1])}
+        if isinstance(tool[1], str):
+            del item["arguments"]
+            item |= {"type": "custom_tool_call", "input": tool[1]}
     else:
         item = {"type": "message", "id": f"msg_{request.number}", "role": "assistant"}
         item["content"] = [{"type": "output_text", "text": ANSWER, "annotations": []}]
@@ -193,6 +196,8 @@ def _response_stream(response: dict) -> Stream:
         emit("output_item.added", output_index=0, item=item | {"arguments": ""})
         emit("function_call_arguments.delta", **position, delta=item["arguments"])
         emit("function_call_arguments.done", **position, arguments=item["arguments"])
+    elif item["type"] == "custom_tool_call":
+        emit("output_item.added", output_index=0, item=item | {"input": ""})
     else:
         (part,) = item["content"]
         position["content_index"] = 0
