@@ -38,11 +38,13 @@ APIS = {
 
 
 class Session:
-    def __init__(self, provider, purse, environ, wait_max_s=None, power_mw=None):
+    def __init__(self, provider, purse, environ, wait_max_s=None, power_mw=None, **options):
         self.provider = provider
         self.invoice = provider.invoice
         self.steps = []
-        gateway = ThreadGateway(purse, on_step=self.steps.append, wait_max_s=wait_max_s or 0)
+        gateway = ThreadGateway(
+            purse, on_step=self.steps.append, wait_max_s=wait_max_s or 0, **options
+        )
         rates = None if wait_max_s is None else RateScheduler(TERMS, power_mw)
         self.run = GatewayHarness(gateway, environ, rates)
         self.http = self.run.http()
@@ -88,16 +90,17 @@ def session(
     tariff="/nonexistent",
     wait_max_s=None,
     power_mw=None,
+    gateway=None,
     **behavior,
 ):
     """Afterwards, checks that no reservation is left and that the invoice is within the limit.
 
-    With `wait_max_s`, calls go through the scheduler.
+    With `wait_max_s`, calls go through the scheduler. `gateway` holds further options of `Gateway`.
     """
     purse = Purse(energy_uj, microusd)
     with serving(Behavior(**behavior)) as provider:
         environ = provider.environ(*SERVICES) | {"MAXWELL_TARIFF": str(tariff)}
-        opened = Session(provider, purse, environ, wait_max_s, power_mw)
+        opened = Session(provider, purse, environ, wait_max_s, power_mw, **gateway or {})
         try:
             yield opened
         finally:

@@ -12,7 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.gateway.engine.funds.budget import Purse
-from maxwell.gateway.worker.loops.conversations import CONVERSATIONS_MAX, LOOP_STEPS, Conversations
+from maxwell.gateway.worker.loops.branches import LOOP_STEPS
+from maxwell.gateway.worker.loops.conversations import Conversations
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.records.energy_cost_pair import Amount
@@ -322,11 +323,8 @@ def test_stored_conversations_are_followed(link, is_batch):
 def test_state_is_bounded():
     job = Job()
     job.run(lambda n: ("read", {"n": n}, identifier(n) * 1_000), count=40)
-    (conversation,) = job.conversations._recent
+    (conversation,) = job.conversations.branches._recent.values()
     assert len(pickle.dumps(conversation._recent)) < 4_096
-    for number in range(CONVERSATIONS_MAX + 10):
-        job.call({"input": f"Question {number}"})
-    assert len(job.conversations._recent) == CONVERSATIONS_MAX
 
 
 CALL = ("c", "status", {"secret": 1}, "")

@@ -22,7 +22,7 @@ def required_providers(
     Only a dollar limit or a price shows that a command calls models, and nothing shows which
     provider it uses. It therefore needs all that the node of its submitter has.
     """
-    is_limited = (config.spend_max_microusd, config.total_spend_max_microusd) != (None, None)
+    is_limited = config.limits_cost or config.total_spend_max_microusd is not None
     calls_models = is_limited or has_daily_limit or config.fallback_price_microusd is not None
     if not calls_models or config.env_only or config.model_servers:
         return ()

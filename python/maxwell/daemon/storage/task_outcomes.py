@@ -43,6 +43,8 @@ def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
     """Names the limits that may have shortened a job's reply."""
     if bill.may_have_reached(config.own_spend_max_microusd):
         return "spend_max", "--spend-max"
+    if bill.may_have_reached(config.conversation_spend_max_microusd):
+        return "spend_max", "--conversation-spend-max"
     if config.total_spend_max_microusd is not None:
         return "spend_max", "--total-spend-max or another limit"
     return "budget_exhausted", "its energy, a grant or a daily limit"
@@ -56,7 +58,8 @@ def _is_wrong_answer(config: ProcessConfig, exited: Process) -> bool:
     if exited.cause in _OWN_LIMITS:
         return True
     if bill.truncated or bill.refused or exited.cause == "spend_max":
-        if bill.calls and bill.may_have_reached(config.own_spend_max_microusd):
+        limits = config.own_spend_max_microusd, config.conversation_spend_max_microusd
+        if bill.calls and any(map(bill.may_have_reached, limits)):
             return True
         if bill.truncated or not (bill.calls and bill.refusal):
             return False

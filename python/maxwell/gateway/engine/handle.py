@@ -46,6 +46,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Withdraw,
     write,
 )
+from maxwell.gateway.shared.conversation_state import SavedConversations
 from maxwell.gateway.shared.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.shared.providers import BEDROCK, OPENAI
 from maxwell.gateway.shared.tariff_file import read_tariff_file, tariff_file
@@ -89,9 +90,12 @@ class Gateway:
             only on the Unix socket.
         guest_port: The port at which such a program reaches the gateway.
         wait_max_s: How long a call may wait for a rate limit; see `schedule`.
+        conversation_spend_max_microusd: The limit of each conversation.
+        refuses_loops: Whether the calls of a looping conversation are refused.
 
     Attributes:
         calls: The calls that are waiting or in flight.
+        conversations: What a new worker needs to continue the conversations.
         number: The job's number in `process`, after `start`.
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
@@ -114,6 +118,8 @@ class Gateway:
         key: str = "",
         guest_port: int = 0,
         wait_max_s: float = 0,
+        conversation_spend_max_microusd: int | None = None,
+        refuses_loops: bool = False,
     ) -> None:
         self.process: Final = process
         self._purses: dict[int, Purse] = {0: purse}
@@ -123,6 +129,9 @@ class Gateway:
         self._tariff = tariff
         self._read_timeout_s = read_timeout_s
         self._wait_max_s = wait_max_s
+        self._conversation_spend_max_microusd = conversation_spend_max_microusd
+        self._refuses_loops = refuses_loops
+        self.conversations = SavedConversations()
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -188,6 +197,7 @@ class Gateway:
 
             known = with_model_servers(known, model_servers, core_power_mw)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
+        limits_cost |= self._conversation_spend_max_microusd is not None
         requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
         self.port = self.process.listen()
         if self._has_socket:
@@ -222,6 +232,8 @@ class Gateway:
             tariff_file=str(path),
             read_timeout_s=self._read_timeout_s,
             wait_max_s=self._wait_max_s,
+            conversation_spend_max_microusd=self._conversation_spend_max_microusd,
+            refuses_loops=self._refuses_loops,
             cancelling=cancelling_providers(environ, known),
             transformers=tuple(transformers),
             core_power_mw=core_power_mw,
@@ -247,7 +259,12 @@ class Gateway:
         if self._close_by is not None or self.failure is not None:
             return None
         accounts = {s.key: Account(n, s.requires) for n, s in self._sub_budget_keys.items()}
-        return msgspec.structs.replace(self._setup, sub_budgets=accounts)
+        return msgspec.structs.replace(
+            self._setup,
+            sub_budgets=accounts,
+            conversations=self.conversations.states.values(),
+            last_conversation=self.conversations.last_number,
+        )
 
     @property
     def in_flight(self) -> int:
@@ -339,6 +356,7 @@ class Gateway:
         for number, held in list(self.calls.in_flight.items()):
             used = held.funds.amount
             call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
+            self.conversations.charge(call)
             self._settle(number, call)
         self._owner.on_served()
 
@@ -381,10 +399,13 @@ class Gateway:
             case Reserve() | Extend() if self._close_by is not None:
                 pass  # The worker is about to cancel the call.
             case Reserve() as request:
+                saved = self.conversations
+                saved.last_number = max(saved.last_number, request.call.conversation)
                 self.calls.add(request)
             case Extend() as request:
                 self._extend(request)
-            case Settle(id=number, call=call, answer=answer):
+            case Settle(id=number, call=call, answer=answer, conversation=state):
+                self.conversations.save(state)
                 self._settle(number, call, answer)
             case Withdraw(id=number, is_final=is_final):
                 if (decision := self.calls.withdraw(number, is_final=is_final)) is not None:
@@ -394,7 +415,8 @@ class Gateway:
                     self.calls.turns.on_answer(number, answer, self.process.clock.monotonic_ns())
             case Silent(model=model, silent_s=silent_s):
                 self._owner.on_silence(model, silent_s)
-            case Refused(call=call):
+            case Refused(call=call, conversation=state):
+                self.conversations.save(state)
                 self._record_step(CallStep("refused", 0, 0, call, NOTHING))
             case Split() as request:
                 self._request_sub_budget(request)

@@ -10,6 +10,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.gateway.shared.rate_limit_ipc import Answer, Clearance, Demand, StatedLimits
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
@@ -145,6 +146,11 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     transformers: tuple[ServedTransformer, ...] = ()
     core_power_mw: int = 0
     """The power that converts the CPU time of `transformers` to energy."""
+    conversation_spend_max_microusd: int | None = None
+    refuses_loops: bool = False
+    conversations: list[ConversationState] = []
+    last_conversation: int = 0
+    """The highest number that a conversation of the job has had."""
     state: bytes = b""
     """`Released.state`, if the job comes from another worker."""
 
@@ -270,6 +276,7 @@ class Settle(msgspec.Struct, tag="settle"):
     id: int
     call: CallRecord
     answer: Answer | None = None
+    conversation: ConversationState | None = None
 
 
 class Silent(msgspec.Struct, tag="silent"):
@@ -283,6 +290,7 @@ class Refused(msgspec.Struct, tag="refused"):
     """Reports a call that was rejected before any funds were reserved."""
 
     call: CallRecord
+    conversation: ConversationState | None = None
 
 
 class Split(msgspec.Struct, tag="split"):

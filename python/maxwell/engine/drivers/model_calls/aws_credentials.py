@@ -35,6 +35,7 @@ def unrouted_credentials(
     """Returns the credentials to hide from the gateway because no limit covers model calls."""
     if (
         config.has_lifetime_limit
+        or config.limits_cost
         or config.account in ledger.grants
         or has_daily_limit(ledger, config)
         or PACKED_VARIABLE in environ

@@ -150,7 +150,13 @@ class ModelCalls(PurseOwner):
             key="" if entry.vm is None else entry.vm.gateway_key,
             guest_port=0 if entry.vm is None else entry.vm.gateway_port,
             wait_max_s=config.model_wait_max_ns / NS_PER_S,
+            conversation_spend_max_microusd=config.conversation_spend_max_microusd,
+            refuses_loops=config.on_loop == "refuse",
         )
+        if entry.conversations is None:
+            entry.conversations, prior = self.gateway.conversations, total(entry.prior.models)
+            entry.conversations.last_number = prior.calls + prior.refused + prior.retries
+        self.gateway.conversations = entry.conversations
         self.refusal: RefusedCall | None = None
         self.hold: Final = CallHold(entry, self._announce_hold)
         self._monitor = CallMonitor(entry, self._publish_warning)
@@ -163,9 +169,7 @@ class ModelCalls(PurseOwner):
         self._sent_before_blocker: set[int] = set()
         self._retries = FutileRetries()
         self._stop_at_ns: int | None = None
-        self._is_expected = (
-            config.spend_max_microusd is not None or bool(config.model_servers) or runs_models
-        )
+        self._is_expected = config.limits_cost or bool(config.model_servers) or runs_models
         self._is_closed = False
 
     @property
@@ -455,6 +459,8 @@ class ModelCalls(PurseOwner):
         if self.energy.is_paid or self.requires_energy() or self.dollars.ceiling is not None:
             return
         context, text = self._context, "the cost of model calls is not limited; set "
+        if self._entry.config.limits_cost:
+            text = "the number of conversations, and so their total cost, is not limited; set "
         if context.mode == "command":
             self._monitor.warn("unlimited", None, text + "--spend-max")
         elif (text := text + "spend_max for each command") not in context.journal.warnings:
@@ -567,7 +573,7 @@ def open_calls(
         raise
     except ConfigError as error:
         calls.gateway.close()
-        if config.has_lifetime_limit or config.model_servers or transformers:
+        if config.has_lifetime_limit or config.limits_cost or config.model_servers or transformers:
             raise
         entry.warnings.append(f"its model calls are not counted: {error.message}")
         # A grant or daily limit must not allow uncounted calls, nor a sandbox see real keys.

@@ -70,9 +70,10 @@ class CallHold:
     def _for_loop(self, request: Reserve) -> _Hold | None:
         call, action = request.call, self._entry.config.on_loop
         if call.loop is None:
-            self._allowed.discard(call.conversation)
+            if not call.conversation_name:  # The loop may go on in a parallel call.
+                self._allowed.discard(call.conversation)
             return None
-        is_allowed = action in {"warn", "ignore"} or call.conversation in self._allowed
+        is_allowed = action not in {"pause", "stop"} or call.conversation in self._allowed
         if is_allowed or not call.loop.is_runaway:
             return None
         remedy = "--resume" if action == "pause" else ""

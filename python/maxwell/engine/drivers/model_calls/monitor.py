@@ -74,7 +74,11 @@ class CallMonitor:
             return
         self.loop, self._conversation = loop, call.conversation
         if action == "warn" or not loop.is_runaway:
-            advice = "; --on-loop stop ends such a job" if loop.is_runaway else ""
+            advice = (
+                "; --on-loop stop ends such a job, and refuse only that conversation"
+                if loop.is_runaway
+                else ""
+            )
             self.warn("loop", frozenset(loop.tools), f"possible loop: {loop_text(loop)}{advice}")
 
     def check_refusal(self, call: CallRecord) -> None:
@@ -82,7 +86,10 @@ class CallMonitor:
         if call.reason:
             model = shown_name(call.model)
             reason = "".join(filter(str.isprintable, call.reason[:REASON_LENGTH_MAX]))
-            self.warn("refusal", model, f"a call{model and ' to '}{model} was refused: {reason}")
+            if self._conversation == call.conversation:
+                self.loop = None
+            subject = call.conversation or model
+            self.warn("refusal", subject, f"a call{model and ' to '}{model} was refused: {reason}")
 
     def check_silence(self, model: str, silent_s: int) -> None:
         """Warns about a stream that has stalled. `silent_s` is 0 once it has continued or ended."""

@@ -35,7 +35,7 @@ def start_warnings(
         return warnings + (_allowed_host_warnings(config, environ) if config.allow_hosts else [])
     visible, cwd = without_keys(environ), config.folder or Path()
     warnings += bypass_warnings(visible, cwd, config.command)
-    if is_payer_limited or config.spend_max_microusd is not None:
+    if is_payer_limited or config.limits_cost:
         from maxwell.gateway.engine.bypass.stored_credentials import stored_credential_warnings
 
         warnings += stored_credential_warnings(visible, cwd, config.command)
@@ -44,7 +44,7 @@ def start_warnings(
 
 def _allowed_host_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:
     warnings = withheld_key_warnings(without_keys(environ))
-    if config.spend_max_microusd is not None or is_set_up(environ):
+    if config.limits_cost or is_set_up(environ):
         warnings.append(
             "connections to allowed hosts do not pass through the model gateway; any model calls "
             "that those hosts serve are not counted or limited"
@@ -94,7 +94,7 @@ def exit_warnings(
         )
     if is_killed and config.batch_name:
         return warnings  # A killed batch usually has jobs that have not yet made their first call.
-    if not models and (config.spend_max_microusd is not None or config.model_servers):
+    if not models and (config.limits_cost or config.model_servers):
         text = "no model call was counted, because none reached the gateway"
         if config.confine:
             warnings.append(text)

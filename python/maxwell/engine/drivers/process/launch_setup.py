@@ -64,7 +64,7 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
     """Returns whether a command has a dollar limit, a model server or a configured provider."""
-    return spec.spend_max_microusd is not None or bool(spec.model_servers) or is_set_up(environ)
+    return spec.limits_cost or bool(spec.model_servers) or is_set_up(environ)
 
 
 def open_services(

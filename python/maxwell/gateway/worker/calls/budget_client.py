@@ -25,6 +25,7 @@ from maxwell.gateway.shared.billing_ipc import (
 from maxwell.records.model_bill import is_local_server
 
 if TYPE_CHECKING:
+    from maxwell.gateway.shared.conversation_state import ConversationState
     from maxwell.gateway.shared.rate_limit_ipc import Answer
     from maxwell.gateway.worker.calls.call_wait import CallWait
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
@@ -98,10 +99,12 @@ class BudgetClient:
         """Reports what the start of a stream says about the provider's limits."""
         self._send(Answered(number, answer))
 
-    def settle(self, number: int, call: CallRecord, answer: Answer | None) -> None:
+    def settle(
+        self, number: int, call: CallRecord, answer: Answer | None, state: ConversationState | None
+    ) -> None:
         """Reports a reserved call's actual cost, and the answer that has not been reported yet."""
         self._senders.pop(number, None)
-        self._send(Settle(number, call, answer))
+        self._send(Settle(number, call, answer, state))
 
     def silent(self, report: Silent) -> None:
         """Reports a stream that has stalled, or that none is stalled any more."""
@@ -112,13 +115,13 @@ class BudgetClient:
         self._is_ended = True
         return set(self._senders.values())
 
-    async def refused(self, call: CallRecord) -> None:
+    async def refused(self, call: CallRecord, state: ConversationState | None = None) -> None:
         """Reports a call that was rejected before it was forwarded.
 
         Reports have no reply, so this sometimes waits for the engine to keep up with a flood.
         """
         async with self._refusing:
-            self._send(Refused(call))
+            self._send(Refused(call, state))
             self._refusals += 1
             if self._refusals % _UNREAD_REFUSALS_MAX == 0:
                 await self._channel.sync()

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.http_client.response import Response
-    from maxwell.gateway.worker.loops.conversations import Conversation
+    from maxwell.gateway.worker.loops.conversations import ConversationCall
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
     from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
@@ -96,7 +96,7 @@ class Call:
         self._waiting = WaitingClient(request, route.protocol)
         self._client: ClientStream | None = None
         """Set once the client gets the events of the current attempt."""
-        self._conversation: Conversation | None = None
+        self._conversation: ConversationCall | None = None
         self._reply = Reply()
         self._parsed = parsed
         self._upstream = upstream
@@ -134,7 +134,9 @@ class Call:
         """How long the call has waited for the provider's next event."""
         return 0 if self._output is None else self._output.silent_s()
 
-    async def run(self, purse: int, conversation: Conversation | None = None) -> web.StreamResponse:
+    async def run(
+        self, purse: int, conversation: ConversationCall | None = None
+    ) -> web.StreamResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
 
         A request that the provider declines for now gives up its funds while it waits. So does a
@@ -180,6 +182,7 @@ class Call:
                 wait,
                 may_try=may_try,
                 cut_tokens=cut_tokens,
+                conversation=self._conversation,
             )
             self._record, self._is_settled = wait.annotate(record), False
             rationed_max = self._demand.rationed_max() if wait.clearance.lacks_tokens else None
@@ -562,7 +565,8 @@ class Call:
         if self._conversation is not None:
             self._conversation.settle(record, self._reply)
         answer, self._answer = self._answer, None
+        state = None if self._conversation is None else self._conversation.state
         duration_ns = time.monotonic_ns() - self._started_ns
         self._budget_client.settle(
-            self._reserved.number, replace(record, duration_ns=duration_ns), answer
+            self._reserved.number, replace(record, duration_ns=duration_ns), answer, state
         )

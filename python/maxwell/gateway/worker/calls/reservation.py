@@ -20,7 +20,7 @@ from maxwell.gateway.worker.parsing.model_request import (
 from maxwell.gateway.worker.pricing.cost_bounds import CostBound
 from maxwell.gateway.worker.pricing.token_count_cache import prefix_digests
 from maxwell.gateway.worker.serving.error_responses import Refusal
-from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import ReserveMode
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.calls.call_wait import CallWait
+    from maxwell.gateway.worker.loops.conversations import ConversationCall
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
     from maxwell.gateway.worker.providers.upstream import Upstream
@@ -73,6 +74,33 @@ class _Offer(NamedTuple):
     """The service tier that the request must specify for the cost bound to hold."""
 
 
+async def _own_room(
+    conversation: ConversationCall,
+    budget_client: BudgetClient,
+    record: CallRecord,
+    wait: CallWait,
+    most: Amount,
+    least: Amount,
+) -> int | None:
+    """Returns the dollars of `most` that a conversation's limit allows; None if it has no limit.
+
+    Raises:
+        Refusal: the conversation has been refused, or cannot pay `least`.
+    """
+    room, reason = None, conversation.state.refusal
+    if conversation.is_limited and not reason:
+        room = await conversation.hold(most.cost_microusd, wait)
+        reason = conversation.state.refusal
+        if room < least.cost_microusd and not reason:
+            reason = conversation.exhaust(least.cost_microusd)
+    if not reason:
+        return room
+    conversation.close()
+    record = msgspec.structs.replace(record, refused=True, reason=reason)
+    await budget_client.refused(record, conversation.state)
+    raise Refusal("conversation", reason, is_recorded=True)
+
+
 class Reserver:
     """Reserves funds for one model call, retrying with tighter cost estimates if denied.
 
@@ -114,6 +142,7 @@ class Reserver:
         *,
         may_try: bool,
         cut_tokens: int,
+        conversation: ConversationCall | None,
     ) -> Reserved:
         """Reserves funds for the call, waiting for a rate limit and for funds if necessary.
 
@@ -131,16 +160,32 @@ class Reserver:
         if allowance_tokens := self._parsed.allowance_tokens:
             record = msgspec.structs.replace(record, uncapped=self._parsed.uncapped)
         async for bound, shortest, mode, tier in self._offers():
-            most, base, trial = bound.amount(bound.longest), bound.amount(0), None
-            if may_try:
-                thinking = self._parsed.thinking_tokens
-                trial = TrialTerms(base, bound.shortest, bound.longest, thinking, cut_tokens)
+            longest = bound.longest
+            most, base, trial = bound.amount(longest), bound.amount(0), None
             least = bound.amount(max(shortest, cut_tokens and cut_tokens + bound.shortest))
             if mode == "tentative" and self._offer("final").tier:
                 # The standard tier is better than a reply that is cut to afford a dearer one.
                 least = most if allowance_tokens else Amount(least.energy_uj, most.cost_microusd)
             if allowance_tokens:
                 most += bound.allowance(allowance_tokens)
+            room = None
+            if conversation is not None:
+                room = await _own_room(
+                    conversation,
+                    budget_client,
+                    record,
+                    wait,
+                    most,
+                    least if mode == "final" else NOTHING,
+                )
+            if room is not None and room < most.cost_microusd:
+                if room < least.cost_microusd:
+                    continue
+                longest = bound.affordable(Amount(most.energy_uj, room))
+                most = bound.amount(longest)
+            if may_try:
+                thinking = self._parsed.thinking_tokens
+                trial = TrialTerms(base, bound.shortest, longest, thinking, cut_tokens)
             granted = await budget_client.reserve(
                 purse,
                 most,
@@ -148,7 +193,7 @@ class Reserver:
                 record,
                 mode,
                 trial,
-                self._useful(bound, max(shortest, 2 * cut_tokens)),
+                self._useful(bound, max(shortest, 2 * cut_tokens), longest),
                 wait,
             )
             if wait.clearance.limit_text:
@@ -162,7 +207,7 @@ class Reserver:
                 self._parsed.added = list(dict.fromkeys([*self._parsed.added, "service_tier"]))
             energy_left, cost_left = granted.left
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
-                cost_left is not None and most.cost_microusd > base.cost_microusd
+                (cost_left, room) != (None, None) and most.cost_microusd > base.cost_microusd
             )
             limit = bound.affordable(granted.amount) if needs_limit else None
             return Reserved(granted.id, bound, limit, granted.is_trial)
@@ -185,11 +230,11 @@ class Reserver:
             await self._tighten_input()
         return self._bound(self._account_default()) if is_bound or self._is_counted else None
 
-    def _useful(self, bound: CostBound, shortest: int) -> Amount:
+    def _useful(self, bound: CostBound, shortest: int, longest: int) -> Amount:
         """Returns the cost bound with room for a response of the usual length."""
         facts = self._upstream.facts(self._parsed.model)
         tokens = max(shortest, facts.usual_output(self._parsed.thinking_tokens))
-        return bound.amount(min(tokens, bound.longest))
+        return bound.amount(min(tokens, longest))
 
     async def _tighten_input(self) -> None:
         counted = await self._count_input()

@@ -1,172 +1,198 @@
-"""Matches each request of a job to the conversation that it continues, and counts stale steps."""
+"""Assigns a job's calls to conversations, and applies the limits of each.
+
+A conversation's limit only lowers what its calls ask of their budget. Unlike a sub-budget, it sets
+nothing aside between calls, because nothing says when a conversation is over.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.gateway.worker.loops.messages import tool_names
-from maxwell.gateway.worker.loops.novelty import RecentSteps
-from maxwell.records.energy_cost_pair import NOTHING
-from maxwell.records.model_bill import Loop
+from maxwell.gateway.shared.conversation_state import ConversationState, Recent
+from maxwell.gateway.worker.loops.branches import Branch, Branches, failed_key
+from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.gateway.worker.loops.fingerprints import Fingerprint
+    from maxwell.gateway.shared.billing_ipc import Setup
+    from maxwell.gateway.worker.calls.call_wait import CallWait
     from maxwell.gateway.worker.loops.replies import Reply
-    from maxwell.gateway.worker.loops.steps import Place, Step
+    from maxwell.gateway.worker.loops.steps import Step
     from maxwell.records.model_bill import CallRecord
-
-LOOP_STEPS: Final = 8
-"""This many stale steps in a row are a loop."""
-CONVERSATIONS_MAX: Final = 256
-"""A job's least recently continued conversations are forgotten."""
-WAIT_NS: Final = 15_000_000_000
-"""An agent that lets this long pass between a response and its next request is polling.
-
-The model's own time does not count, so that a slow model cannot hide a loop.
-"""
-
-
-class Conversation:
-    """One conversation, as of its latest request."""
-
-    def __init__(self, number: int, step: Step, clock: Callable[[], int]) -> None:
-        self.place = step.place
-        self.reference = step.reference
-        self.next_reference = 0
-        self.step_count = 0
-        self.is_in_flight = False
-        self.is_answered = False
-        self._number = number
-        self._clock = clock
-        self._is_named = step.is_named
-        self._recent = RecentSteps()
-        self._novelty_bits: int | None = None
-        self._stale: Loop | None = None
-        self._rapid_repeats = 0
-        self._stored_action: Fingerprint | None = None
-        self._stored_tools: tuple[str, ...] = ()
-        self._last_cost = NOTHING
-        self._answered_ns = clock()
-
-    def advance(self, step: Step) -> None:
-        """Takes in the step that a request reports."""
-        action, tools = step.action, step.tools
-        if action is None and step.reference:
-            action, tools = self._stored_action, self._stored_tools
-        cost, self._last_cost = self._last_cost, NOTHING
-        self.place, self.reference, self._is_named = step.place, step.reference, step.is_named
-        self.next_reference, self.is_answered = 0, False
-        if action is None:
-            return
-        self.step_count += 1
-        novelty = self._recent.add(action, step.result)
-        self._novelty_bits = novelty.bits
-        is_rapid = novelty.is_repeat and self._clock() - self._answered_ns < WAIT_NS
-        self._rapid_repeats = self._rapid_repeats + 1 if is_rapid else 0
-        if not (novelty.is_stale or novelty.is_repeat):
-            self._stale = None
-            return
-        stale = self._stale or Loop(tools=(), steps=0, cost=NOTHING, is_runaway=False)
-        self._stale = Loop(
-            tools=tool_names(dict.fromkeys(stale.tools + tools)),
-            steps=stale.steps + 1,
-            cost=stale.cost + cost,
-            is_runaway=self._rapid_repeats >= LOOP_STEPS,
-        )
-
-    def annotate(self, record: CallRecord) -> CallRecord:
-        """Returns the record of the latest request, with what is known before it is sent."""
-        loop = self._stale if self._stale and self._stale.steps >= LOOP_STEPS else None
-        return replace(
-            record, conversation=self._number, novelty_bits=self._novelty_bits, loop=loop
-        )
-
-    def settle(self, record: CallRecord, reply: Reply) -> None:
-        """Takes in the outcome of the latest request."""
-        self._last_cost += record.used
-        self._answered_ns = self._clock()
-        self.is_answered = not record.failed
-        if self.is_answered and (reply.id or self._is_named):
-            self.next_reference = self.reference if self._is_named else hash(reply.id)
-            self._stored_action, self._stored_tools = reply.stored_action(), reply.tools
 
 
 class Conversations:
     """The conversations of one job.
 
-    Each request continues at most one earlier request, and each is continued at most once. So
-    parallel conversations never add to each other's counts, even if their text is the same.
-
-    Args:
+    Attributes:
         clock: returns monotonic time in nanoseconds.
+        held_microusd: by conversation, the most that its calls in flight may cost.
+        waiters: by conversation, the calls that wait for those.
     """
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
-        self._clock = clock
+        self.clock: Final = clock
+        self.branches: Final = Branches()
+        self.limit_microusd: int | None = None
+        self.refuses_loops = False
+        self.held_microusd: Final[dict[int, int]] = {}
+        self.waiters: Final[dict[int, list[asyncio.Event]]] = {}
         self._count = 0
-        self._recent: dict[Conversation, None] = {}
+        self._named = Recent[str, ConversationState]()
+
+    def restore(self, setup: Setup) -> None:
+        """Takes in a job's limits, and the engine's copy unless a worker has passed on its own."""
+        self.limit_microusd = setup.conversation_spend_max_microusd
+        self.refuses_loops = setup.refuses_loops
+        for state in () if self._count else setup.conversations:
+            if state.name:
+                self._named.put(state.name, state, is_continued=state.requests > 1)
+            else:
+                branch = Branch(state)
+                branch.requests = state.requests
+                self.branches.put(branch, state.keys)
+        self._count = max(self._count, setup.last_conversation)
 
     @contextmanager
-    def follow(self, step: Step | None) -> Generator[Conversation | None]:
-        """Yields the conversation of a request, for as long as its call lasts."""
-        if step is None:
+    def follow(self, step: Step | None, name: str = "") -> Generator[ConversationCall | None]:
+        """Yields a request's part in its conversation, for as long as its call lasts."""
+        if step is None and not name:
             yield None
             return
-        conversation = self._find_retried(step)
-        if conversation is None:
-            conversation = self._find_continued(step) or self._start(step)
-            conversation.advance(step)
-        self._recent.pop(conversation, None)
-        self._recent[conversation] = None
-        if len(self._recent) > CONVERSATIONS_MAX:
-            del self._recent[next(iter(self._recent))]
-        conversation.is_in_flight = True
+        retried = step and self.branches.find_retried(step, name)
+        branch = retried or (step and self.branches.find_continued(step, name))
+        state = self._named.get(name) if name else branch and branch.conversation
+        if state is None:
+            self._count += 1
+            state = ConversationState(self._count, name)
+        branch = branch or Branch(state)
+        branch.conversation = state
+        if not retried:
+            state.requests += 1
+            branch.requests += 1
+        if name:
+            self._named.put(name, state, is_continued=state.requests > 1)
+        if step is not None:
+            if not (retried or state.refusal):
+                branch.advance(step, self.clock())
+            self.branches.on_sent(branch, step)
+        if self.refuses_loops and (loop := branch.loop) and loop.is_runaway:
+            tools = f" ({', '.join(loop.tools)})" if loop.tools else ""
+            state.refusal = (
+                f"{_title(state)} repeated {loop.steps} steps{tools} without new information, "
+                "which is the limit of --on-loop refuse"
+            )
+        call = ConversationCall(self, branch, step)
         try:
-            yield conversation
+            yield call
         finally:
-            conversation.is_in_flight = False
+            call.close()
 
-    def _start(self, step: Step) -> Conversation:
-        self._count += 1
-        return Conversation(self._count, step, self._clock)
 
-    def _find_retried(self, step: Step) -> Conversation | None:
-        for known in reversed(self._recent):
-            is_failed = not (known.is_answered or known.is_in_flight)
-            if is_failed and (known.place, known.reference) == (step.place, step.reference):
-                return known
-        return None
+class ConversationCall:
+    """One call of a conversation."""
 
-    def _find_continued(self, step: Step) -> Conversation | None:
-        newest_first = reversed(self._recent)
-        if step.reference:
-            return next((c for c in newest_first if c.next_reference == step.reference), None)
-        if step.action is None:
-            return None
-        previous = step.previous
-        candidates = [
-            known
-            for known in newest_first
-            if known.place.action == previous.action and _likeness(known.place, previous)
-        ]
-        # Of several samples of one request, the first carries the history of the conversation.
-        return max(
-            candidates,
-            key=lambda c: (_likeness(c.place, previous), not c.is_in_flight, c.step_count),
-            default=None,
+    def __init__(self, job: Conversations, branch: Branch, step: Step | None) -> None:
+        self.state: Final = branch.conversation
+        self.is_limited: Final = job.limit_microusd is not None
+        self._job, self._branch, self._step = job, branch, step
+        self._position = branch.requests
+        self._held_microusd = 0
+        self._is_over = False
+
+    def annotate(self, record: CallRecord) -> CallRecord:
+        """Returns the call's record, with what is known before it is sent."""
+        return replace(
+            record,
+            conversation=self.state.number,
+            conversation_name=self.state.name,
+            novelty_bits=self._branch.novelty_bits,
+            loop=self._branch.loop,
         )
 
+    async def hold(self, most_microusd: int, wait: CallWait) -> int:
+        """Sets aside as much of an amount as the limit allows, once parallel calls leave room.
 
-def _likeness(known: Place, previous: Place) -> int:
-    """Ranks a step with the same action; 0 if it is a different step.
+        Raises:
+            Refusal: the client cannot wait any longer.
+        """
+        self._set_held(0)
+        number, held = self.state.number, self._job.held_microusd
+        while number in held and most_microusd > self._left_microusd - held[number]:
+            await self._await_release(wait)
+        self._set_held(min(most_microusd, self._left_microusd))
+        return self._held_microusd
 
-    Compaction and sliding windows move a step. Some agents instead shorten earlier results.
-    """
-    is_unmoved = (known.opening, known.position) == (previous.opening, previous.position)
-    return 2 * is_unmoved + (known.result == previous.result)
+    def exhaust(self, needed_microusd: int) -> str:
+        """Ends a conversation that cannot pay for this call, and returns the reason."""
+        reason = (
+            f"{_title(self.state)} may need {format_cost(needed_microusd)} for its next call, but "
+            f"only {format_cost(self._left_microusd)} of --conversation-spend-max "
+            f"{format_cost(self._job.limit_microusd or 0)} is left"
+        )
+        if self.state.spent_microusd:  # Otherwise nothing tells it from a sample that costs less.
+            self.state.refusal = reason
+        return reason
+
+    def settle(self, record: CallRecord, reply: Reply) -> None:
+        """Takes in the outcome of an attempt."""
+        self.state.spent_microusd += record.used.cost_microusd
+        self._set_held(0)
+        if (step := self._latest_step) is not None:
+            self._branch.settle(step, record, reply, self._job.clock())
+            if record.is_deferred or record.is_discarded:
+                # If the worker is lost before the next attempt, the client sends the request again.
+                self.state.keys = (failed_key(step, self.state.name),)
+            elif record.failed:
+                self.close()
+            else:
+                self._job.branches.on_answered(self._branch, step, reply)
+                self._is_over = True
+
+    def close(self) -> None:
+        """Ends the call. Unless it was answered, the same request is then a retry."""
+        self._set_held(0)
+        if (step := self._latest_step) is not None:
+            self._job.branches.on_failed(self._branch, step)
+        self._is_over = True
+
+    @property
+    def _latest_step(self) -> Step | None:
+        """The call's step, unless the call is over or its client has already continued."""
+        return None if self._is_over or self._branch.requests != self._position else self._step
+
+    @property
+    def _left_microusd(self) -> int:
+        return max(0, (self._job.limit_microusd or 0) - self.state.spent_microusd)
+
+    def _set_held(self, microusd: int) -> None:
+        change, self._held_microusd = microusd - self._held_microusd, microusd
+        job, number = self._job, self.state.number
+        if change and (total := job.held_microusd.pop(number, 0) + change):
+            job.held_microusd[number] = total
+        for waiter in job.waiters.pop(number, ()) if change < 0 else ():
+            waiter.set()
+
+    async def _await_release(self, wait: CallWait) -> None:
+        released, waiters = asyncio.Event(), self._job.waiters
+        waiters.setdefault(self.state.number, []).append(released)
+        wait.watch(lambda is_final: released.set() if is_final else None)
+        try:
+            await released.wait()
+        finally:
+            wait.unwatch()
+        if released in (waiting := waiters.get(self.state.number, [])):
+            waiting.remove(released)
+            text = f"other calls of {_title(self.state)} hold the rest of --conversation-spend-max"
+            raise Refusal("busy", text)
+
+
+def _title(state: ConversationState) -> str:
+    return f"conversation {state.name or state.number!r}"

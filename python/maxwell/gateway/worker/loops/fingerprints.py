@@ -29,6 +29,11 @@ _NOISE_LABEL: Final = re.compile(
 """Precedes the ID of an exchange. Any other ID may name the next record of a batch."""
 _LABEL_LENGTH_MAX: Final = 24
 _ATTEMPT: Final = re.compile(r"([Aa]ttempts?|[Rr]etry|[Rr]etries|\b[Tt]ry|nonce)(\W{1,5}|_)\d+")
+_CALL_ID: Final = re.compile(
+    r"""(['"](?:tool_)?(?:call_)?id['"]: ?['"]|Call id: )(?:call|toolu)_[\w-]+"""
+)
+"""A harness's note of a tool call, if `_CALL_NOTE` is in the same text."""
+_CALL_NOTE: Final = re.compile(r"""['"]arguments['"]:|Call id: """)
 _DIGITS: Final = re.compile(r"\d+")
 _ERROR: Final = re.compile(r"\W{0,3}(?:Error\b|ERROR\b|error: |Traceback )")
 _HEAD_LENGTH: Final = 256
@@ -100,7 +105,7 @@ class Fingerprint(NamedTuple):
 def of_action(text: str) -> Fingerprint:
     """Keeps IDs, times and numbers, which select what to act on, but not a count of attempts."""
     edges, middle = _split(text)
-    edges = _mask_attempts(edges)
+    edges = _mask_call_ids(_mask_attempts(edges))
     return _fingerprint(edges, _DIGITS.sub("0", edges), middle)
 
 
@@ -110,7 +115,7 @@ def of_result(text: str) -> Fingerprint:
     edges, middle = _split(text)
     may_have_id = b"0" * 12 in edges.encode(errors="replace").translate(_HEX_TO_ZERO)
     edges, id_count = _ID.subn(_mask_if_noise, edges) if may_have_id else (edges, 0)
-    edges = _mask_attempts(_TIME.sub("#", edges))
+    edges = _mask_call_ids(_mask_attempts(_TIME.sub("#", edges)))
     similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
     return _fingerprint(edges, similar, middle)._replace(
         is_error=bool(_ERROR.match(text)),
@@ -166,6 +171,11 @@ def failure_hash(result: Fingerprint) -> int | None:
         if masked.count("\0") - masks <= _FAILURE_NOISE_MAX:
             ends, masks = masked, masked.count("\0")
     return hash((ends, middle, result.unsampled))
+
+
+def _mask_call_ids(text: str) -> str:
+    has_note = ("call_" in text or "toolu_" in text) and _CALL_NOTE.search(text)
+    return _CALL_ID.sub(r"\1#", text) if has_note else text
 
 
 def _mask_token(found: re.Match[str]) -> str:

@@ -63,15 +63,20 @@ def action_text(messages: list[Json]) -> str:
     A model that repeats an action often rephrases the explanation, so that is left out.
     """
     if calls := list(tool_calls(messages)):
-        return "\n".join(f"{call.name} {_encode(call.arguments)}" for call in calls)
-    text = "\n".join(
+        return "\n".join(f"{call.name} {encode(call.arguments)}" for call in calls)
+    text = plain_text(messages)
+    return "\n".join(text.split("```")[1:-1:2]) or text
+
+
+def plain_text(messages: list[Json]) -> str:
+    """Returns what the model wrote, without its reasoning and tool calls."""
+    return "\n".join(
         as_text(block) or as_text(as_object(block).get("text"))
         for message in messages
         if message.get("type") != "reasoning"
         for block in as_list(_content(message))
         if not as_object(block).get("thought")
     )
-    return "\n".join(text.split("```")[1:-1:2]) or text
 
 
 def content_text(messages: list[Json]) -> str:
@@ -93,16 +98,17 @@ def _strings(value: object, depth: int) -> Iterator[str]:
     for item in as_list(value):
         fields = as_object(item)
         if not fields or depth == _DEPTH_MAX:
-            yield _encode(item)
+            yield encode(item)
             continue
         for key, inner in fields.items():
             if key in _DATA_KEYS:
-                yield _encode(inner)
+                yield encode(inner)
             elif key not in _ENVELOPE_KEYS:
                 yield from _strings(inner, depth + 1)
 
 
-def _encode(value: object) -> str:
+def encode(value: object) -> str:
+    """Returns text unchanged, and any other value as JSON."""
     try:
         return value if isinstance(value, str) else msgspec.json.encode(value).decode()
     except RecursionError:

@@ -6,8 +6,9 @@ from typing import Final
 
 import msgspec
 
+from maxwell.gateway.worker.loops.digests import ReplyDigest
 from maxwell.gateway.worker.loops.fingerprints import Fingerprint, of_action
-from maxwell.gateway.worker.loops.messages import action_text, tool_calls, tool_names
+from maxwell.gateway.worker.loops.messages import action_text, tool_names
 from maxwell.gateway.worker.parsing.json_values import Json, as_object, as_objects, as_text
 
 _ID_LENGTH_MAX: Final = 512
@@ -23,6 +24,7 @@ class Reply(msgspec.Struct):
         action: the action of a complete Responses API or Anthropic response.
         streamed: the start of the text and tool arguments of an Anthropic stream.
         overflow: a hash of the rest of them.
+        digest: tells it from other replies to the same request.
     """
 
     tools: tuple[str, ...] = ()
@@ -30,13 +32,17 @@ class Reply(msgspec.Struct):
     action: Fingerprint | None = None
     streamed: str = ""
     overflow: int = 0
+    digest: ReplyDigest = msgspec.field(default_factory=ReplyDigest)
 
     def read(self, event: Json) -> None:
         """Takes in a whole response, or one event of a stream."""
         kind = as_text(event.get("type"))
         if kind == "content_block_delta":
             delta = as_object(event.get("delta"))
-            self._append(as_text(delta.get("text") or delta.get("partial_json")))
+            self._append(text := as_text(delta.get("text") or delta.get("partial_json")))
+            self.digest.add_text(text, is_argument="partial_json" in delta)
+        elif delta := as_object(event.get("contentBlockDelta")).get("delta"):
+            self.digest.add([{"content": [delta]}])
         elif kind == "message_start":
             self.id = _id_of(as_object(event.get("message")))
         elif kind == "message":
@@ -47,7 +53,7 @@ class Reply(msgspec.Struct):
             self._read_whole(response, as_objects(response["output"]))
         elif kind == "response.output_item.done":
             return  # The item was read when it was added.
-        elif names := [call.name for call in tool_calls(_messages(event))]:
+        elif names := self.digest.add(_messages(event)):
             self.tools = tool_names((*self.tools, *names))
 
     def stored_action(self) -> Fingerprint:
@@ -57,7 +63,8 @@ class Reply(msgspec.Struct):
 
     def _read_whole(self, response: Json, messages: list[Json]) -> None:
         self.id = _id_of(response)
-        self.tools = tool_names(call.name for call in tool_calls(messages))
+        self.digest = ReplyDigest()
+        self.tools = tool_names(self.digest.add(messages))
         self.action = of_action(action_text(messages))
 
     def _append(self, text: str) -> None:

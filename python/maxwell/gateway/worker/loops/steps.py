@@ -8,6 +8,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.gateway.worker.loops.digests import ReplyDigest
 from maxwell.gateway.worker.loops.fingerprints import Fingerprint, of_action, of_result
 from maxwell.gateway.worker.loops.messages import (
     action_text,
@@ -55,6 +56,7 @@ class Step(NamedTuple):
         is_named: whether `reference` names a conversation, and so is the same in each request.
         tools: the tools that the action called.
         action: None if the request holds no action.
+        marks: identify the reply that the action repeats.
     """
 
     place: Place
@@ -64,6 +66,7 @@ class Step(NamedTuple):
     tools: tuple[str, ...]
     action: Fingerprint | None
     result: Fingerprint
+    marks: tuple[int, ...]
 
 
 class _Span(NamedTuple):
@@ -109,15 +112,18 @@ def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = Non
     reference = named or as_text(
         body.get("previous_response_id") or as_object(body.get("thread")).get("previous_message_id")
     )
+    digest = ReplyDigest()
+    tools = tool_names(digest.add(last.action))
     return Step(
         last.place,
         previous,
         hash(reference),
         bool(named),
-        tool_names(call.name for call in tool_calls(last.action)),
+        tools,
         of_action(action_text(last.action)) if last.action else None,
         # An opening prompt is often long, and is not the result of an action.
         of_result(last.result if last.action or reference else ""),
+        digest.marks(),
     )
 
 

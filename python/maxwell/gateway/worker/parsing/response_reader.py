@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
+_UNDECODED_BYTES_MAX: Final = 16_384
 _PASSES_MAX: Final = 100
 """Pricing is slow, so a response that reports more passes counts as one without usage."""
 
@@ -74,6 +75,7 @@ class StreamReader:
         self._redactor = redactor
         self._tracker = UsageTracker(api, hides=parsed.hides_usage)
         self._template: EventTemplate | None = None
+        self._template_event, self._undecoded = b"", bytearray()
         self._is_within_event = False
         self._is_binary = content_type == aws_event_stream.CONTENT_TYPE
         output.on_stream()
@@ -90,7 +92,15 @@ class StreamReader:
         size_bytes, text_bytes, forwarded = self._template.match_run(chunk)
         if size_bytes:
             self._output.add_similar(text_bytes)
+            self._undecoded += forwarded
+            if len(self._undecoded) > _UNDECODED_BYTES_MAX:
+                self._digest_undecoded()
         return forwarded, chunk[size_bytes:]
+
+    def _digest_undecoded(self) -> None:
+        if self._undecoded:
+            self.state.reply.digest.add_undecoded(self._template_event, bytes(self._undecoded))
+            self._undecoded.clear()
 
     async def feed(self, chunk: bytes) -> bytes:
         """Returns the bytes to forward.
@@ -120,7 +130,11 @@ class StreamReader:
             size_bytes, text_bytes, forwarded = self._template.match_run(event)
             if size_bytes == len(event) > 0:
                 self._output.add_similar(text_bytes)
+                self._undecoded += forwarded
+                if len(self._undecoded) > _UNDECODED_BYTES_MAX:
+                    self._digest_undecoded()
                 return forwarded
+        self._digest_undecoded()
         self._template, tools = None, tracker.state.reply.tools
         if is_large(event):
             forwarded, tracker.state = await offload(
@@ -135,6 +149,7 @@ class StreamReader:
         is_plain = not (state.complete or parsed.is_stored or self._is_binary)
         if text_bytes and is_plain and state.reply.tools == tools and redacted == forwarded:
             self._template = template_of(event, forwarded, text_bytes)
+            self._template_event = forwarded
         return redacted
 
 

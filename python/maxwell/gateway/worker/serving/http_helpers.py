@@ -46,7 +46,11 @@ _HOP_BY_HOP: Final = frozenset(
 )
 """Headers that are hop-by-hop or that the gateway regenerates."""
 KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
-_STRIPPED_REQUEST_HEADERS: Final = frozenset({"accept-encoding", "cookie", "expect"})
+_CONVERSATION_HEADER: Final = "x-maxwell-conversation"
+_CONVERSATION_LENGTH_MAX: Final = 128
+_STRIPPED_REQUEST_HEADERS: Final = frozenset(
+    {"accept-encoding", "cookie", "expect", _CONVERSATION_HEADER}
+)
 _STRIPPED_RESPONSE_HEADERS: Final = frozenset(
     {"alt-svc", "date", "server", "set-cookie", "strict-transport-security"}
 )
@@ -100,6 +104,19 @@ def traceparent(request: web.BaseRequest) -> str:
     """Returns the request's W3C trace context; empty unless it has exactly one valid header."""
     match = _TRACEPARENT.fullmatch(",".join(request.headers.getall("traceparent", ())))
     return match[1] if match and not (match[2] and match[1].startswith("00")) else ""
+
+
+def conversation_name(request: web.BaseRequest) -> str:
+    """Returns the name that a request gives its conversation, if any.
+
+    Raises:
+        Refusal: the name is invalid. Shortening it could join two conversations.
+    """
+    name = request.headers.get(_CONVERSATION_HEADER, "").strip()
+    if len(name) > _CONVERSATION_LENGTH_MAX or not name.isprintable():
+        rule = f"at most {_CONVERSATION_LENGTH_MAX} printable characters"
+        raise Refusal("request", f"the header {_CONVERSATION_HEADER} must have {rule}")
+    return name
 
 
 def client_headers(response: Response, redactor: KeyRedactor) -> CIMultiDict[str]:

@@ -34,7 +34,12 @@ from maxwell.gateway.worker.providers.azure_deployments import identify_deployme
 from maxwell.gateway.worker.providers.upstream import Learned, Upstream
 from maxwell.gateway.worker.serving.connections import ConnectionGroup
 from maxwell.gateway.worker.serving.error_responses import Refusal
-from maxwell.gateway.worker.serving.http_helpers import read_request, refusal_response, traceparent
+from maxwell.gateway.worker.serving.http_helpers import (
+    conversation_name,
+    read_request,
+    refusal_response,
+    traceparent,
+)
 from maxwell.gateway.worker.serving.job_limits import JobLimits
 from maxwell.gateway.worker.serving.routes import SERVED, Route, find_route
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
@@ -82,7 +87,8 @@ class JobServer:
     def __init__(self, number: int, setup: Setup, channel: ControlChannel, shared: Shared) -> None:
         state: _State = pickle.loads(setup.state) if setup.state else _new_state(1)  # noqa: S301 - written by another worker
         first_id, self._conversations, self._learned = state
-        self._setup = replace(setup, state=b"")
+        self._conversations.restore(setup)
+        self._setup = replace(setup, state=b"", conversations=[])
         self._budget_client = budget_client = BudgetClient(channel, number, first_id)
         self._sub_budgets = SubBudgets(setup, budget_client)
         self._streams = StalledStreams(budget_client.silent)
@@ -243,7 +249,10 @@ class JobServer:
         async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
             call = call_type(request, route, parsed, upstream, self._budget_client)
             watch = self._streams.watch(call, parsed.model) if parsed.is_stream else nullcontext()
-            with watch, self._conversations.follow(step) as conversation:
+            with (
+                watch,
+                self._conversations.follow(step, conversation_name(request)) as conversation,
+            ):
                 return await call.run(account.purse, conversation)
 
     def _upstream(self, name: str) -> Upstream:

@@ -23,6 +23,7 @@ from maxwell.gateway.worker.parsing.offload import offload_if_large
 from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, metered_rates
 from maxwell.gateway.worker.providers.upstream import Upstream
 from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.worker.serving.http_helpers import conversation_name
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS
 from maxwell.records.model_bill import REGISTERED_PROVIDER
@@ -136,7 +137,7 @@ class TransformerService:
                 validated=validated,
                 pool=self._pool,
             )
-            with self._conversations.follow(step) as conversation:
+            with self._conversations.follow(step, conversation_name(request)) as conversation:
                 return await call.run(purse, conversation)
 
     def served_name(self, route: Route, name: str) -> str | None:

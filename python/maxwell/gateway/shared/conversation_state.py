@@ -1,0 +1,75 @@
+"""What the engine keeps of a job's conversations, so that another worker can continue them."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+import msgspec
+
+if TYPE_CHECKING:
+    from maxwell.records.model_bill import CallRecord
+
+CONVERSATIONS_MAX: Final = 4_096
+"""The size of each group in `Recent`."""
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+
+class ConversationState(msgspec.Struct, array_like=True, gc=False):
+    """A conversation as of its latest call.
+
+    Attributes:
+        refusal: why it may make no further calls; empty if it may.
+        keys: the hashes by which a worker recognizes its next request.
+    """
+
+    number: int
+    name: str = ""
+    requests: int = 0
+    spent_microusd: int = 0
+    refusal: str = ""
+    keys: tuple[int, ...] = ()
+
+
+class Recent(Generic[_K, _V]):
+    """Forgets the least recently used entries, but single calls never displace continued ones."""
+
+    def __init__(self) -> None:
+        self._groups = [OrderedDict[_K, _V]() for _ in ("single", "single and named", "continued")]
+
+    def get(self, key: _K) -> _V | None:
+        return next((group[key] for group in self._groups if key in group), None)
+
+    def put(self, key: _K, value: _V, *, is_continued: bool, is_named: bool = False) -> _V | None:
+        """Returns the entry that was forgotten to make room, if any."""
+        for group in self._groups:
+            group.pop(key, None)
+        group = self._groups[2 if is_continued else is_named]
+        group[key] = value
+        return group.popitem(last=False)[1] if len(group) > CONVERSATIONS_MAX else None
+
+    def values(self) -> list[_V]:
+        return [value for group in self._groups for value in group.values()]
+
+
+class SavedConversations:
+    """The engine's copy of one job's conversations."""
+
+    def __init__(self) -> None:
+        self.last_number = 0
+        self.states: Final = Recent[int | str, ConversationState]()
+
+    def save(self, state: ConversationState | None) -> None:
+        if state is not None:
+            self.last_number = max(self.last_number, state.number)
+            key, is_named = state.name or state.number, bool(state.name)
+            self.states.put(key, state, is_continued=state.requests > 1, is_named=is_named)
+
+    def charge(self, call: CallRecord) -> None:
+        """Adds a call that its worker will never settle."""
+        if number := call.conversation:
+            name = call.conversation_name
+            state = self.states.get(name or number) or ConversationState(number, name)
+            state.spent_microusd += call.used.cost_microusd
+            self.save(state)

@@ -1,0 +1,174 @@
+"""Matches each request to the earlier one that it continues, and counts stale steps.
+
+A conversation is one branch of requests, unless a name joins several. Each request is continued at
+most once, so parallel branches never add to each other's counts, even if their text is the same.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.shared.conversation_state import Recent
+from maxwell.gateway.worker.loops.messages import tool_names
+from maxwell.gateway.worker.loops.novelty import RecentSteps
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import Loop
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.gateway.shared.conversation_state import ConversationState
+    from maxwell.gateway.worker.loops.fingerprints import Fingerprint
+    from maxwell.gateway.worker.loops.replies import Reply
+    from maxwell.gateway.worker.loops.steps import Place, Step
+    from maxwell.records.model_bill import CallRecord
+
+LOOP_STEPS: Final = 8
+"""This many stale steps in a row are a loop."""
+WAIT_NS: Final = 15_000_000_000
+"""An agent that lets this long pass between a response and its next request is polling.
+
+The model's own time does not count, so that a slow model cannot hide a loop.
+"""
+
+
+class Branch:
+    """A sequence of requests, as of the latest one."""
+
+    def __init__(self, conversation: ConversationState) -> None:
+        self.conversation = conversation
+        self.keys: tuple[int, ...] = ()
+        self.refused_keys: tuple[int, ...] = ()
+        self.requests = 0
+        self.novelty_bits: int | None = None
+        self._recent = RecentSteps()
+        self._stale: Loop | None = None
+        self._rapid_repeats = 0
+        self._stored_action: Fingerprint | None = None
+        self._stored_tools: tuple[str, ...] = ()
+        self._last_cost = NOTHING
+        self._answered_ns = 0
+
+    @property
+    def loop(self) -> Loop | None:
+        return self._stale if self._stale and self._stale.steps >= LOOP_STEPS else None
+
+    def advance(self, step: Step, now_ns: int) -> None:
+        """Takes in the step that a request reports."""
+        action, tools = step.action, step.tools
+        if action is None and step.reference:
+            action, tools = self._stored_action, self._stored_tools
+        cost, self._last_cost = self._last_cost, NOTHING
+        if action is None:
+            return
+        novelty = self._recent.add(action, step.result)
+        self.novelty_bits = novelty.bits
+        is_rapid = novelty.is_repeat and now_ns - self._answered_ns < WAIT_NS
+        self._rapid_repeats = self._rapid_repeats + 1 if is_rapid else 0
+        if not (novelty.is_stale or novelty.is_repeat):
+            self._stale = None
+            return
+        stale = self._stale or Loop(tools=(), steps=0, cost=NOTHING, is_runaway=False)
+        self._stale = Loop(
+            tools=tool_names(dict.fromkeys(stale.tools + tools)),
+            steps=stale.steps + 1,
+            cost=stale.cost + cost,
+            is_runaway=self._rapid_repeats >= LOOP_STEPS,
+        )
+
+    def settle(self, step: Step, record: CallRecord, reply: Reply, now_ns: int) -> None:
+        """Takes in the outcome of the latest request."""
+        self._last_cost += record.used
+        self._answered_ns = now_ns
+        if not record.failed and (reply.id or step.is_named):
+            self._stored_action, self._stored_tools = reply.stored_action(), reply.tools
+
+
+class Branches:
+    """A job's branches, indexed by hashes that their next requests will also yield."""
+
+    def __init__(self) -> None:
+        self._recent = Recent[Branch, Branch]()
+        self._index: dict[int, dict[Branch, None]] = {}
+
+    def find_retried(self, step: Step, name: str) -> Branch | None:
+        """Returns the branch in which this request has failed or was refused."""
+        return self._newest((failed_key(step, name), _refused_keys(step, name)[0]))
+
+    def find_continued(self, step: Step, name: str) -> Branch | None:
+        """Returns the branch whose reply this request reports."""
+        if step.reference:
+            return self._newest([hash((name, step.reference))])
+        if step.action is None:
+            return None
+        index, previous = self._index, step.previous
+        for key in _place_keys(previous, name):
+            if alike := index.get(key) or index.get(~key):
+                replied = filter(None, (index.get(hash((key, mark))) for mark in step.marks))
+                match = next(reversed(min(replied, key=len, default=alike)))
+                # Of several samples of one request, the first carries the history.
+                return max(match, *islice(alike, 4), key=lambda branch: branch.requests)
+        return self._newest(_refused_keys(step, name))
+
+    def on_sent(self, branch: Branch, step: Step) -> None:
+        """Lets a client continue from a stream that it does not read to its end."""
+        self.put(branch, [~key for key in _place_keys(step.place, branch.conversation.name)])
+
+    def on_answered(self, branch: Branch, step: Step, reply: Reply) -> None:
+        name = branch.conversation.name
+        keys = _place_keys(step.place, name)
+        keys += [hash((keys[0], mark)) for mark in reply.digest.marks()]
+        if reference := step.reference if step.is_named else hash(reply.id):
+            keys.append(hash((name, reference)))
+        self.put(branch, keys)
+
+    def on_failed(self, branch: Branch, step: Step) -> None:
+        name = branch.conversation.name
+        if branch.conversation.refusal:
+            branch.refused_keys = branch.refused_keys[:1] + _refused_keys(step, name)
+        keys = [~key for key in _place_keys(step.place, name)]
+        keys += [hash((name, step.reference))] if step.is_named else []
+        self.put(branch, [*keys, failed_key(step, name)])
+
+    def put(self, branch: Branch, keys: Iterable[int]) -> None:
+        """Replaces the keys of a branch."""
+        self._remove(branch)
+        branch.keys = tuple({*keys, *branch.refused_keys})
+        if not branch.conversation.name:
+            branch.conversation.keys = branch.keys
+        for key in branch.keys:
+            self._index.setdefault(key, {})[branch] = None
+        if forgotten := self._recent.put(branch, branch, is_continued=branch.requests > 1):
+            self._remove(forgotten)
+
+    def _remove(self, branch: Branch) -> None:
+        for key in branch.keys:
+            del self._index[key][branch]
+            if not self._index[key]:
+                del self._index[key]
+        branch.keys = ()
+
+    def _newest(self, keys: Iterable[int]) -> Branch | None:
+        return next((next(reversed(self._index[key])) for key in keys if key in self._index), None)
+
+
+def _place_keys(place: Place, name: str) -> list[int]:
+    """Returns the keys of an answered request, the strictest first. Others have their complements.
+
+    Some agents shorten earlier results. Compaction and sliding windows instead move a step.
+    """
+    return [hash((name, place)), hash((name, place[:3])), hash((name, place[2:]))]
+
+
+def failed_key(step: Step, name: str) -> int:
+    """Returns the key by which a retry finds its branch."""
+    return hash((name, step.place, step.previous, step.reference))
+
+
+def _refused_keys(step: Step, name: str) -> tuple[int, ...]:
+    """Returns keys that ignore the result, to which a client may append the error."""
+    if step.reference or step.action is None:
+        return (hash((name, "refused", step.reference or step.place)),)
+    action, previous = step.place.action, step.previous
+    return hash((name, action, previous)), hash((name, action, previous[2:]))
