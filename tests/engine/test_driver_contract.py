@@ -25,6 +25,7 @@ pytestmark = pytest.mark.native
 DRIVERS = [
     pytest.param(name, marks=[pytest.mark.extended] if name == "vm" else [])
     for name in sorted(CAPABILITIES)
+    if CAPABILITIES[name].needs_cell
 ]
 SUSPENDABLE = [driver for driver in DRIVERS if CAPABILITIES[driver.values[0]].suspendable]
 

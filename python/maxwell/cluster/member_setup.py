@@ -103,4 +103,5 @@ def join(
         ),
         forwarder.route_grant,
         keys.open,
+        homes.peer_of_token,
     )

@@ -176,6 +176,9 @@ class Placement(Subsystem):
 
     def place(self, entry: ProcessEntry) -> None:
         """Starts a process on its least loaded cell, if the host has room and it can be funded."""
+        if not entry.capabilities.needs_cell:
+            self._start_without_cell(entry)
+            return
         if entry.awaits_resume and not self._engine.driver_of(entry.config).has_checkpoint(entry):
             self._leave_queues(entry)
             return
@@ -230,15 +233,26 @@ class Placement(Subsystem):
         self._processes.place(entry)
         self._engine.start_gate.add(entry.pid)
         self.send(entry, credits, min(cells, key=self._load_of))
+        self._log_spawned(entry, credits)
+        self._listeners.announce(entry)
+
+    def _start_without_cell(self, entry: ProcessEntry) -> None:
+        self._engine.economy.reopen_lease(entry, 0)
+        self._processes.place(entry)
+        self._processes.begin(entry)
+        entry.is_scheduled = False
+        self._log_spawned(entry, 0)
+        self._engine.driver_of(entry.config).start(entry, (), lambda _: None)
+
+    def _log_spawned(self, entry: ProcessEntry, credits: int) -> None:
         self._engine.journal.event(
             "spawned",
             self._engine.clock.elapsed_ns,
             process=entry.name,
             account=entry.config.account,
-            cell=entry.cell,
+            cell=-1 if entry.cell is None else entry.cell,
             funds_credits=credits,
         )
-        self._listeners.announce(entry)
 
     def _waits_for_funds(self, entry: ProcessEntry) -> bool:
         """Returns whether a process that its account cannot fund yet stays pending."""

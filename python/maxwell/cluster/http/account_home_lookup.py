@@ -195,6 +195,11 @@ class HomeNodes:
                 raise
         return await self.of_grant(grant.id, grant.mint)
 
+    async def peer_of_token(self, token: str) -> str | None:
+        """Returns what `of_token` does, unless that is this node."""
+        node = await self.of_token(token)
+        return None if node == self._member.name else node
+
     async def of_grant(self, grant_id: str, key: str | None = None) -> str:
         """Returns a grant's home node. For an unknown grant, returns a node to report the error.
 

@@ -21,7 +21,7 @@ _VERSION: Final = b"v001"
 
 def issue_key(node_token: str, grant: str = "") -> str:
     """Returns the key of a grant's holder, or of the operator."""
-    return f"e2b_{_cipher(node_token).encrypt(_VERSION + grant.encode(), None).hex()}"
+    return f"e2b_{cipher(node_token).encrypt(_VERSION + grant.encode(), None).hex()}"
 
 
 def open_key(node_token: str, key: str) -> str | None:
@@ -33,7 +33,7 @@ def open_key(node_token: str, key: str) -> str | None:
     if (match := KEY_PATTERN.fullmatch(key)) is None:
         return None
     try:
-        text = _cipher(node_token).decrypt(bytes.fromhex(match[1]), None)
+        text = cipher(node_token).decrypt(bytes.fromhex(match[1]), None)
     except InvalidTag:
         return None
     return text.removeprefix(_VERSION).decode()
@@ -44,6 +44,7 @@ def client_variables(url: str, key: str) -> str:
     return f"E2B_API_KEY={key}\nE2B_API_URL={url}\nE2B_SANDBOX_URL={url}\n"
 
 
-def _cipher(node_token: str) -> AESSIV:
-    derivation = HKDF(SHA256(), 64, salt=None, info=b"maxwell e2b keys 1")
+def cipher(node_token: str, purpose: bytes = b"maxwell e2b keys 1") -> AESSIV:
+    """Returns the cipher for one kind of key."""
+    derivation = HKDF(SHA256(), 64, salt=None, info=purpose)
     return AESSIV(derivation.derive(node_token.encode()))

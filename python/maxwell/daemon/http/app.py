@@ -25,6 +25,8 @@ from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.job_aliases import JobAliasMiddleware
+from maxwell.daemon.http.key_port import KeyPort
+from maxwell.daemon.http.model_keys import ModelKeyApp
 from maxwell.daemon.http.recent_samples import History
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.routes import ROUTES
@@ -134,6 +136,7 @@ class ClusterService(NamedTuple):
     """The membership task, which must run until shutdown."""
     grant_router: GrantRouter | None = None
     open_peer_key: PeerKeyOpener | None = None
+    grant_peer: Callable[[str], Awaitable[str | None]] | None = None
 
 
 JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
@@ -168,6 +171,9 @@ class NodeApi:
     @property
     def open_peer_key(self) -> PeerKeyOpener | None:
         return self._cluster and self._cluster.open_peer_key
+
+    def model_keys(self, token: ReloadingToken, port: KeyPort) -> ModelKeyApp:
+        return ModelKeyApp(self._engine, token, port, self._cluster and self._cluster.grant_peer)
 
     async def run(self) -> None:
         """Runs the background tasks until the engine has stopped."""
@@ -281,6 +287,13 @@ async def _serve_e2b(
     preparation.cancel()
 
 
+async def _serve_keys(app: ModelKeyApp, port: KeyPort, engine: EngineClient) -> None:
+    opening, ending = asyncio.create_task(port.listener()), asyncio.create_task(engine.ended.wait())
+    await asyncio.wait((opening, ending), return_when=asyncio.FIRST_COMPLETED)
+    if not opening.cancel():
+        await _Server(app, engine, RequestTimeoutProtocol).serve([opening.result()])
+
+
 async def serve(
     setup: ApiProcessConfig, token: ReloadingToken, join_cluster: JoinCluster | None = None
 ) -> None:
@@ -294,15 +307,21 @@ async def serve(
     )
     api = NodeApi(engine, Path(setup.logs), join_cluster)
     owners = socket.socket(fileno=setup.socket)
-    for_owners, for_others = api.app(owner_only=True), api.app(owner_only=False)
-    servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
+    key_port = KeyPort(Path(setup.logs).parent)
+    keys = api.model_keys(token, key_port)
+    for_owners = keys.issuing(api.app(owner_only=True))
+    for_others = keys.issuing(api.app(owner_only=False))
+    servers = [
+        _Server(for_owners, engine, PeerAuthProtocol).serve([owners]),
+        _serve_keys(keys, key_port, engine),
+    ]
     if setup.tcp is not None:
         listener = socket.socket(fileno=setup.tcp)
         auth = TokenAuthMiddleware(for_others, token, listener.getsockname()[0])
         servers.append(_Server(auth, engine).serve([listener]))
     if setup.outside is not None:
         auth = TokenAuthMiddleware(for_others, token, "localhost", is_plain=setup.outside.is_plain)
-        servers.append(_RemoteServer(auth, engine, setup.outside).serve([]))
+        servers.append(_RemoteServer(keys.beside(auth), engine, setup.outside).serve([]))
     if setup.e2b is not None:
         servers.append(_serve_e2b(setup.e2b, api, engine, token))
     async with asyncio.TaskGroup() as tasks:

@@ -444,6 +444,13 @@ class Handlers:
         operation = read_grant_limit(await read_json_body(request, api.GrantLimit))
         return json_response((await self._engine.request(operation, messages.GrantList)).grants[0])
 
+    async def grant_env(self, request: Request) -> Response:
+        """See `ModelKeyApp.issuing`."""
+        body = await read_json_body(request, api.NewGrantEnv)
+        if (issue := request.scope.get("issue_key")) is None:
+            raise ConfigError("a node issues model keys only to its own clients", code="MX1009")
+        return json_response(await issue(body, request.scope))
+
     async def revoke_grant(self, request: Request) -> Response:
         operation = messages.Revoke((await read_json_body(request, api.Revocation)).grant)
         return json_response((await self._engine.request(operation, messages.GrantList)).grants[0])

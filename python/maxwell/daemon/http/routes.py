@@ -501,6 +501,15 @@ ROUTES: Final[Sequence[Route]] = (
         error_statuses=(400, 402, 404),
     ),
     Route(
+        "grant_env",
+        "POST",
+        f"{_GRANTS}/env",
+        "Get the base URLs and keys with which any program spends a grant on model calls",
+        api.GrantEnv,
+        body=api.NewGrantEnv,
+        error_statuses=(400, 403),
+    ),
+    Route(
         "revoke_grant",
         "POST",
         f"{_GRANTS}/revoke",

@@ -400,6 +400,18 @@ class GrantManager:
             raise GrantError(f"grant {why}", hint="ask the issuer for a new grant")
         return grant
 
+    def authorize_key(self, text: str) -> Grant:
+        """Validates a token for calls with the node's provider keys, or raises `GrantError`."""
+        grant = self.authenticate(text)
+        if grant.blocks[0].cost_microusd is None:  # The holder can append the later blocks.
+            raise GrantError(
+                "the grant has no dollar limit from the node's owner",
+                hint="ask for a grant from `maxwell grant new --spend-max`",
+            )
+        self._verified_token(text).check(now_s=self._time_of(grant), module=None)
+        self._register_sub_grants(grant)
+        return grant
+
     def _verified_token(self, text: str) -> Token:
         """Parses a token and verifies its signature, caching the result."""
         token = self._token_cache.get(text)

@@ -59,6 +59,8 @@ class ExitedProcess(msgspec.Struct, frozen=True):
 
 def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
     """Returns the `what` and `quoted` of a status."""
+    if config.is_key:
+        return "(model key)", "(model key)"
     if config.index:
         bytes_max = min(bytes_max, BRIEF_BYTES_MAX)
     argv = config.command or (display_name(config.module), *config.args)
@@ -77,7 +79,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         pid=entry.number,
         account=config.account,
         state=view.state,
-        kind="command" if config.command else "module",
+        kind="command" if config.command or config.is_key else "module",
         what=what,
         quoted=quoted,
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
@@ -232,7 +234,9 @@ def _active_text(entry: ProcessEntry) -> str:
         wait = f"up to {seconds(left / rent_per_second(process.memory_bytes))}"
     rent = f"It pays {joules(rent_per_second(process.memory_bytes))} of rent per second, and can "
     rent += f"wait {wait}{', within its time limit' if entry.config.deadline_ns else ''}."
-    if process.state == "pending":
+    if entry.config.is_key:
+        lines = [f"{process.name} is a grant's key, for programs that the node did not start."]
+    elif process.state == "pending":
         left_ns = entry.config.start_after_ns - entry.seen_ns
         why = "starting now"
         if entry.waiting_reason is not None:

@@ -56,6 +56,8 @@ class Capabilities(NamedTuple):
     """If a workload is confined, clients can run commands in its sandbox and reach its ports."""
     always_taxed: bool = False
     """A workload pays the erasure tax even if the node does not set `command_erasure_tax`."""
+    needs_cell: bool = True
+    """A workload runs code, and so has a balance and a cell."""
     tasks: int = 0
     """An estimate of the Linux processes and threads that a workload needs, with its supervisor."""
 
@@ -86,12 +88,17 @@ CAPABILITIES: Final = {
         always_taxed=True,
         tasks=16,
     ),
+    "key": Capabilities(
+        deterministic=False, movable=False, graceful_stop=True, model_gateway=True, needs_cell=False
+    ),
 }
 """Capabilities by driver name. Crash recovery reads them before any driver exists."""
 
 
 def driver_name(spec: ProcessConfig) -> str:
     """Returns the name of the driver that runs a process."""
+    if spec.is_key:
+        return "key"
     if spec.vm:
         return "vm"
     return "process" if spec.command else "wasm"

@@ -52,7 +52,8 @@ class CallBids:
         entry, reserve_ppm, balance = self._entry, self._reserve_ppm, self._balance
         if (bid_ppm := entry.current_bid_ppm) is None:
             funds = min(entry.funds.full_credits, FUNDS_UJ_DEFAULT)
-            if not entry.config.funding.is_refilled and balance * _SAVING_DIVISOR < funds:
+            is_fixed = entry.capabilities.needs_cell and not entry.config.funding.is_refilled
+            if is_fixed and balance * _SAVING_DIVISOR < funds:
                 return reserve_ppm
             credits = entry.opening_bid_credits
             bid_ppm = entry.current_urgency_millis * credits * 1_000 // entry.horizon_uj
@@ -65,7 +66,10 @@ class CallBids:
 
     def pay_premium(self, credits: int) -> int:
         credits = min(credits, self._balance // _BALANCE_DIVISOR)
-        if credits:
+        if credits and not self._entry.capabilities.needs_cell:
+            self._ledger.pay_premium(self._entry.pid, credits)
+            self._entry.inference_premium += credits
+        elif credits:
             self._energy.pay_premium(credits)
         return credits
 
@@ -76,6 +80,8 @@ class CallBids:
     @property
     def _balance(self) -> int:
         entry = self._entry
+        if not entry.capabilities.needs_cell:
+            return self._ledger.balance(entry.config.account)
         credits = self._ledger.lease_balance(entry.pid) - self._energy.pending
         return max(0, credits - entry.funds.parked_credits - entry.funds.pause_reserve_credits)
 

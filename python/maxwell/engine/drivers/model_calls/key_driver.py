@@ -1,0 +1,108 @@
+"""The key driver: bills the model calls of programs that Maxwell did not start.
+
+A key's process runs nothing. It has no cell and no balance, so it pays no rent, and its account
+pays for its calls and their premiums directly. It ends when it has been idle for long.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.schema import HORIZON_DIVISOR
+from maxwell.engine.core.driver import Driver
+from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
+from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.spending_limits import GRACE_NS
+from maxwell.engine.drivers.process.state_machine import start_failure
+from maxwell.errors import MaxwellError
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Message
+    from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
+
+IDLE_NS: Final = 3_600 * NS_PER_S
+"""How long an unused key's conversations are remembered."""
+IDLE: Final = ExitStatus("finished", "exited", "the key is idle; its next call continues it", 0)
+NO_WORKLOAD: Final = PreparedWorkload(Path(), f"sha256:{sha256().hexdigest()}", Path(), NO_MODULE)
+
+
+class KeyDriver(Driver):
+    """Opens and closes the gateway for keys.
+
+    Attributes:
+        providers: the node's provider settings, which are never stored with a process.
+        used_ns: when each open key was last used.
+    """
+
+    name = "key"
+
+    def __init__(self, engine: EngineContext, calls: GatewayManager) -> None:
+        self._engine, self._calls = engine, calls
+        self.providers: Mapping[str, str] = {}
+        self.used_ns: Final[dict[ProcessEntry, int]] = {}
+        self._stops: dict[ProcessEntry, tuple[ExitStatus, int]] = {}
+
+    def probe(self) -> None:
+        """Does nothing, because a key needs nothing of the host."""
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
+        del base
+        return {spec.name: NO_WORKLOAD for spec in specs}
+
+    def start(
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
+    ) -> None:
+        del cpus, ready
+        entry.launched_ns = self.used_ns[entry] = now_ns = self._engine.clock.elapsed_ns
+        # It bids for turns as a job with default funds does.
+        entry.opening_bid_credits = entry.config.funds_uj
+        entry.horizon_uj = entry.config.funds_uj // HORIZON_DIVISOR
+        try:
+            self._calls.start(entry, self.providers)
+        except (OSError, MaxwellError) as error:
+            self._engine.end(entry, start_failure(error), now_ns)
+
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
+        """Disconnects the clients. At a shutdown, they have a grace period to get their replies."""
+        engine, entry.is_stopping = self._engine, True
+        if status.cause == "node_shutdown" and entry not in self._stops and is_busy(entry):
+            self._stops[entry] = status, engine.clock.elapsed_ns + GRACE_NS
+            return
+
+        def end() -> None:
+            engine.end(entry, status, engine.clock.elapsed_ns)
+
+        self.destroy(entry)
+        if not self._calls.last_replies.defer(entry, end):
+            end()
+
+    def on_epoch(self) -> None:
+        now_ns = self._engine.clock.elapsed_ns
+        for entry, (status, due_ns) in list(self._stops.items()):
+            if now_ns >= due_ns or not is_busy(entry):
+                self.stop(entry, status)
+        for entry, used_ns in list(self.used_ns.items()):
+            if is_busy(entry):
+                self.used_ns[entry] = now_ns
+            elif now_ns - used_ns >= IDLE_NS:
+                self.stop(entry, IDLE)
+            elif now_ns - used_ns >= GRACE_NS and entry.calls and entry.calls.overrun_status:
+                self.stop(entry, entry.calls.overrun_status)  # Even a raised limit would not help.
+
+    def destroy(self, entry: ProcessEntry) -> None:
+        self.used_ns.pop(entry, None)
+        self._stops.pop(entry, None)
+
+
+def is_busy(entry: ProcessEntry) -> bool:
+    """Returns whether a key has calls that wait or are in flight."""
+    calls = entry.calls and entry.calls.gateway.calls
+    return bool(calls and (calls.in_flight or calls.waiting or entry.call_wait))
