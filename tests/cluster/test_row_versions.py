@@ -65,3 +65,10 @@ def test_job_is_queued_only_if_every_node_can_read_it(schema_max: int) -> None:
     row = row_versions.with_required_schema(job(model_wait_max="0"))
     assert reconciler.assignment.is_queued(row) == (schema_max > 5)
     assert bool(reconciler.pick_node(row)) == (schema_max > 5)
+
+
+def test_job_with_named_servers_is_not_placed_on_a_version_6_node() -> None:
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
+    reconciler.on_node_update(NodeRow(name="old", id="1", epoch=1, cells=1, schema_max=6), 1, 0)
+    assert reconciler.pick_node(job(env={"A": "lab"})) == "old"
+    assert reconciler.pick_node(job(env={"MAXWELL_GATEWAY_SERVERS": "lab"})) == ""

@@ -24,6 +24,8 @@ RATES = {
     # USD per million tokens: input, output, cache read, 1-hour cache write.
     "us.anthropic.claude-sonnet-4-5": ("3.3", "16.5", "0.33", "6.6"),
     "global.anthropic.claude-sonnet-4-5": ("3", "15", "0.3", "6"),
+    "anthropic.claude-sonnet-5": ("2.2", "11", "0.22", "4.4"),
+    "openai.gpt-5.4": ("2.75", "16.5", "0.275", "0"),
     "amazon.nova-lite": ("0.06", "0.24", "0.015", "0.06"),
     "amazon.titan-embed-text-v2": ("0.02", "0", "0", "0"),
     "meta.llama3-3-70b": ("0.72", "0.72", "0", "0"),
@@ -70,11 +72,12 @@ class Handler(BaseHTTPRequestHandler):
         """Returns the region of a valid signature, `token` for a valid token, or None."""
         if self.headers["Authorization"] == f"Bearer {TOKEN}":
             return "token"
+        service = "bedrock-mantle" if self.path.startswith("/mantle/") else "bedrock"
         match = _AUTHORIZATION.fullmatch(self.headers["Authorization"] or "")
         if (
             match is None
             or match[1] != ACCESS_KEY
-            or not match[2].endswith("/bedrock/aws4_request")
+            or not match[2].endswith(f"/{service}/aws4_request")
         ):
             return None
         names = match[3].split(";")
@@ -94,9 +97,14 @@ class Handler(BaseHTTPRequestHandler):
         data = self.rfile.read(int(self.headers["Content-Length"]))
         if (region := self.signed_region(data)) is None:
             return self.reply({"__type": "InvalidSignatureException", "message": "no"}, 403)
-        _, _, model, operation = map(unquote, self.path.split("/"))
-        self.server.requests.append((region, model, operation, str(self.headers)))
         body = json.loads(data)
+        if self.path.startswith("/mantle/"):
+            model, operation = body["model"], self.path.rpartition("/")[2]
+        else:
+            _, _, model, operation = map(unquote, self.path.split("/"))
+        if operation == "count_tokens":
+            return self.reply({"input_tokens": len(data) // 4})
+        self.server.requests.append((region, model, operation, str(self.headers)))
         if operation == "count-tokens":
             return self.reply({"inputTokens": len(data) // 4})
         limit = body.get("inferenceConfig", {}).get("maxTokens") or body.get("max_tokens")
@@ -119,10 +127,14 @@ class Handler(BaseHTTPRequestHandler):
             return self.reply({"embedding": [0.5], "inputTextTokenCount": counts[0]})
         if operation.startswith("converse"):
             return self.reply(_converse(counts, is_stream, message))
+        if operation == "completions":
+            usage = {"prompt_tokens": counts[0], "completion_tokens": output}
+            return self.reply({"choices": [{"message": {"content": ANSWER}}], "usage": usage})
         if "nova" in model:
             return self.reply(_converse(counts, is_stream, lambda kind, x: chunk({kind: x})))
         if "anthropic" in model:
-            return self.reply(_anthropic(counts, is_stream))
+            reply = _anthropic(counts, is_stream)
+            return self.reply(reply | {"model": model} if operation == "messages" else reply)
         usage = {"prompt_token_count": counts[0], "generation_token_count": output}
         return self.reply({"generation": ANSWER, **usage})
 
@@ -183,6 +195,8 @@ class Bedrock(ThreadingHTTPServer):
             "AWS_DEFAULT_REGION": "us-east-1",
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_ENDPOINT_URL_BEDROCK_RUNTIME": f"http://127.0.0.1:{self.server_port}",
+            "ANTHROPIC_BEDROCK_MANTLE_BASE_URL": f"http://127.0.0.1:{self.server_port}/mantle",
+            "AWS_BEDROCK_BASE_URL": f"http://127.0.0.1:{self.server_port}/mantle/v1",
         }
 
 

@@ -23,6 +23,7 @@ from maxwell.cluster.core.state_schema import (
     NodeRow,
 )
 from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
@@ -35,6 +36,7 @@ _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
 })  # fmt: skip
 _REFUSE_SCHEMA: Final = 7
+_NAMED_SERVERS_SCHEMA: Final = 7
 _V1_RESTARTS: Final = ("never", "lost", "always")
 
 
@@ -56,10 +58,13 @@ _job_decoder: Final = msgspec.json.Decoder(JobRow)
 def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     """Returns a new job's row with the lowest schema version that can represent it."""
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
-    process: dict[str, object] = submission.get("process") or {}
+    process: dict[str, Any] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
     versions += [_REFUSE_SCHEMA] if process.get("on_loop") == "refuse" else []
+    # An older node would give the job a named server's key, and not count its calls.
+    versions += [_NAMED_SERVERS_SCHEMA] if SERVERS_VARIABLE in (process.get("env") or ()) else []
+    versions += [row.schema] if row.encrypted_env else []
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS

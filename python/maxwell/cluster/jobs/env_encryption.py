@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
+from maxwell.cluster.core.row_versions import with_required_schema
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, load_keys
 from maxwell.errors import ConfigError, NodeError
 
@@ -53,6 +54,7 @@ class EnvEncryption:
             return row
         if not self._reconciler.is_upgraded:
             return replace(row, warnings=(*row.warnings, _NOT_UPGRADED))
+        row = with_required_schema(row, row.schema)  # It depends on the variables.
         encrypted = self._encrypt(msgspec.json.encode(env)).decode()
         return replace(row, work=msgspec.json.encode(work).decode(), encrypted_env=encrypted)
 

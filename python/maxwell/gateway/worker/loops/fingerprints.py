@@ -34,6 +34,10 @@ _CALL_ID: Final = re.compile(
 )
 """A harness's note of a tool call, if `_CALL_NOTE` is in the same text."""
 _CALL_NOTE: Final = re.compile(r"""['"]arguments['"]:|Call id: """)
+_CODEX_CHUNK: Final = re.compile(
+    r'hunk(?: ID: \w+(?=\nWall time)|_id": ?"\w+", ?"wall_time_seconds": ?[\d.e-]+)'
+)
+"""Codex gives the output of each command a random ID."""
 _DIGITS: Final = re.compile(r"\d+")
 _ERROR: Final = re.compile(r"\W{0,3}(?:Error\b|ERROR\b|error: |Traceback )")
 _HEAD_LENGTH: Final = 256
@@ -111,6 +115,8 @@ def of_action(text: str) -> Fingerprint:
 
 def of_result(text: str) -> Fingerprint:
     """Masks times, counts of attempts and the IDs of requests."""
+    if _CODEX_CHUNK.search(text, 0, _HEAD_LENGTH):
+        text = _CODEX_CHUNK.sub("#", text)
     text, counters, has_aside = _take_counters(text)
     edges, middle = _split(text)
     may_have_id = b"0" * 12 in edges.encode(errors="replace").translate(_HEX_TO_ZERO)

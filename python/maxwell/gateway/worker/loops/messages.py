@@ -18,7 +18,7 @@ _CALL_KEYS: Final = ("function_call", "functionCall", "toolUse")
 _ARGUMENT_KEYS: Final = ("arguments", "input", "args", "action", "actions", "operation")
 _ENVELOPE_KEYS: Final = frozenset({
     "cache_control", "cachePoint", "call_id", "id", "name", "role", "status", "tool_call_id",
-    "tool_name", "tool_use_id", "toolUseId", "type",
+    "tool_name", "tool_use_id", "toolUseId", "type", "internal_chat_message_metadata_passthrough",
 })  # fmt: skip
 _DATA_KEYS: Final = frozenset({"json", "response"})
 """Hold a tool's own JSON, in which every key counts."""

@@ -189,7 +189,7 @@ class JobServer:
             response = await self._transformers.describe(request, route)
             if response is not None:
                 return response
-        if route.path.endswith("/responses") and "Sec-WebSocket-Key" in request.headers:
+        if route.path.endswith("/responses") and request.headers.get("Upgrade") == "websocket":
             raise Refusal("upgrade", "Maxwell's gateway does not serve WebSockets; use HTTP")
         if route.is_free:
             return await forward_free(
