@@ -66,7 +66,7 @@ def test_untrusted_names_are_bounded_and_escaped():
 
 
 def test_rotation_is_reported_as_a_gap(tmp_path):
-    writer = LogWriter(tmp_path, bytes_max=4_096)
+    writer = LogWriter(tmp_path, bytes_max=1_024)
     for number in range(100):
         writer.write(1, STDOUT, encode_step(1, ModelCall(number=number)))
     reader, decoder = LogReader(log_path(tmp_path, 1), LogFormat()), CallLogDecoder()

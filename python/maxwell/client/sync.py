@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
     from maxwell.records.task_results import Task
 
@@ -386,6 +387,18 @@ class SyncProcess(Handle):
         decoder = CallDecoder(on_gap)
         for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             yield from decoder.feed(data)
+
+    def bill_by(self, key: str = "conversation") -> list[BillGroup]:
+        """Splits the bill by conversation or by a label, such as `user`, costliest first.
+
+        The groups add up to the bill: calls that are no longer retained form an `unlisted` one.
+        """
+        from maxwell.records.bill_groups import split_bill
+        from maxwell.records.model_bill import total
+
+        status = self.info()
+        calls = list(self.calls(on_gap=ignore_warning))
+        return split_bill(calls, key, total(status.models))
 
     def tasks(self) -> Iterator[Task]:
         """Yields the values, outcome and usage of each of a batch's tasks, in order."""

@@ -31,6 +31,7 @@ class Caller(NamedTuple):
     account: str
     node: str
     trace_id: int
+    start_id: int = 0
 
 
 class CallSpan(NamedTuple):
@@ -54,13 +55,12 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
     call, model = step.call, step.call.model[:NAME_LENGTH_MAX]
     is_settled = step.step == "settled"
     has_usage = is_settled and call.counted and not (call.failed and not call.input_tokens)
+    conversation = call.conversation_name or call.conversation
     attributes: dict[str, Value | None] = {
         "gen_ai.operation.name": call.operation or None,
         "gen_ai.provider.name": PROVIDER_NAMES.get(call.provider, call.provider),
         "gen_ai.request.model": model or None,
-        "gen_ai.conversation.id": (
-            f"{caller.job}/{call.conversation}" if call.conversation else None
-        ),
+        "gen_ai.conversation.id": f"{caller.job}/{conversation}" if conversation else None,
         "gen_ai.usage.input_tokens": call.input_tokens if has_usage else None,
         "gen_ai.usage.cache_read.input_tokens": call.cached_tokens if has_usage else None,
         "gen_ai.usage.output_tokens": call.output_tokens if has_usage else None,
@@ -85,6 +85,8 @@ def call_span(caller: Caller, step: CallStep, now_unix_ns: int) -> CallSpan:
         "maxwell.loop_steps": None if call.loop is None else call.loop.steps,
         "maxwell.estimated": call.estimated or not call.counted or None,
         "maxwell.truncated": call.truncated or None,
+        "maxwell.start_id": caller.start_id or None,
+        **{f"maxwell.label.{key}": value for key, value in call.labels.items()},
     }
     start_ns = call.started_unix_ns or now_unix_ns - call.duration_ns
     trace_id, parent_id = caller.trace_id, 0

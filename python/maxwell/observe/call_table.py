@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
+from maxwell.observe.column_fitting import Column, plain_lines
 from maxwell.observe.number_format import format_elapsed, joules, price, seconds
 from maxwell.observe.rate_limit_format import delay_cause, lost_cache_text, retries_text
+from maxwell.records.bill_groups import ConversationNames, labels_text
 from maxwell.units import NS_PER_S, format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
 
 LABEL_WIDTH_MAX: Final = 40
@@ -20,7 +23,8 @@ TITLES: Final = (
 )  # fmt: skip
 STREAM_WIDTHS: Final = (14, 17, 12, 7, 6, 11, 6, 8, 10, 0)
 """Initial column widths for calls that are printed as they arrive."""
-_LEFT_JUSTIFIED: Final = frozenset({"job", "time", "model", "tools", "notes"})
+_Cell = TypeVar("_Cell")
+_LEFT_JUSTIFIED: Final = frozenset({"job", "time", "model", "tools", "conversation", "notes"})
 
 
 def label(text: str) -> str:
@@ -29,7 +33,7 @@ def label(text: str) -> str:
     >>> label("a\x1b[2J\n")
     'a\\x1b[2J\\n'
     """
-    text = _escaped(text)
+    text = escaped(text)
     return text if len(text) <= LABEL_WIDTH_MAX else f"{text[: LABEL_WIDTH_MAX - 1]}…"
 
 
@@ -86,29 +90,62 @@ def _notes(call: ModelCall) -> list[str]:
         (call.truncated, "shortened"),
         (call.is_discarded, "discarded: the reply needed more room"),
         (call.looping, "loop"),
+        (call.labels, labels_text(call.labels)),
     )
-    return [_escaped(text) for applies, text in notes if applies]
+    return [escaped(text) for applies, text in notes if applies]
 
 
-def _escaped(text: str) -> str:
+def escaped(text: str) -> str:
+    """Spells out the characters that a terminal would not show as text."""
     return text if text.isprintable() else repr(text)[1:-1]
+
+
+def group_lines(by: str, groups: Sequence[BillGroup]) -> list[str]:
+    """Returns the table of `maxwell calls --by`."""
+    columns = {
+        "calls": [f"{group.calls:,}" for group in groups],
+        "refused": [f"{group.refused:,}" for group in groups],
+        "in": [f"{group.input_tokens:,}" for group in groups],
+        "out": [f"{group.output_tokens:,}" for group in groups],
+        "cost": [format_cost(group.cost_microusd) for group in groups],
+        "energy": [joules(group.energy_uj) for group in groups],
+    }
+    notes = [escaped(f"{labels_text(g.labels)} {g.refusal}".strip()) for g in groups]
+    table = [
+        Column(title=label(by), cells=[escaped(g.name) for g in groups], rank=0, justify="left"),
+        *(Column(title=title, cells=cells, rank=0) for title, cells in columns.items()),
+        Column(title="notes", cells=notes, rank=0, justify="left"),
+    ]
+    return plain_lines(table, None)
 
 
 class CallTable:
     """Aligns rows. A column widens when a cell does not fit, so that rows can be streamed."""
 
     def __init__(
-        self, widths: Sequence[int] = (0,) * len(TITLES), *, has_jobs: bool = False
+        self,
+        widths: Sequence[int] = (0,) * len(TITLES),
+        *,
+        has_jobs: bool = False,
+        has_conversations: bool = False,
     ) -> None:
         self._has_jobs = has_jobs
-        self.titles: Final = ("job", *TITLES) if has_jobs else TITLES
-        self._widths = [0, *widths] if has_jobs else list(widths)
+        self._names = ConversationNames() if has_conversations else None
+        self.titles: Final = self._row("job", TITLES, "conversation")
+        self._widths = list(self._row(0, widths, 0))
+
+    def _row(self, job: _Cell, cells: Sequence[_Cell], conversation: _Cell) -> tuple[_Cell, ...]:
+        return (
+            *[job] * self._has_jobs,
+            *cells[:-1],
+            *[conversation] * bool(self._names),
+            cells[-1],
+        )
 
     def cells(self, call: ModelCall) -> tuple[str, ...]:
         """Returns a cell for each of `titles`."""
-        return (
-            (_escaped(call.job or "–"), *call_cells(call)) if self._has_jobs else call_cells(call)
-        )
+        name = self._names.of(call) if self._names else ""
+        return self._row(escaped(call.job or "–"), call_cells(call), escaped(name or "–"))
 
     def fit(self, rows: Iterable[Sequence[str]]) -> None:
         """Widens the columns to hold `rows`."""

@@ -81,9 +81,9 @@ def plain_lines(columns: Sequence[Column], width: int | None) -> list[str]:
     """
     visible = list(columns) if width is None else fit_columns(columns, width)
     texts = [
-        [cell.ljust(c.width) if c.justify == "left" else cell.rjust(c.width) for cell in cells]
+        [cell.ljust(size) if c.justify == "left" else cell.rjust(size) for cell in cells]
         for c in visible
-        for cells in ([c.title, *c.cells],)
+        for cells, size in [([c.title, *c.cells], c.width)]
     ]
     return [(" " * GAP).join(row).rstrip()[:width] for row in zip(*texts, strict=True)]
 

@@ -13,6 +13,7 @@ from maxwell.observe.explain_linux_process import (
 )
 from maxwell.observe.model_call_format import (
     call_details,
+    conversation_lines,
     job_models,
     omissions,
     overrun_lines,
@@ -51,7 +52,7 @@ def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
 def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
     """Formats a process's outcome, usage and charges, plus advice for a Linux command.
 
-    A job that called models gets three lines and any warnings, followed by indented details.
+    A job that called models gets three lines, its conversations, warnings and indented details.
 
     Args:
         accuracy: the node's `accuracy_text`, used if the process has no `energy_basis`.
@@ -94,6 +95,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     return [
         outcome + model_error_suffix(process),
         *_totals(process, accuracy, "".join(advice[:1])),
+        *conversation_lines(process),
         *(f"warning: {text}" for text in warnings),
         *(DETAIL_INDENT + line for line in (*details, *advice[1:])),
     ]

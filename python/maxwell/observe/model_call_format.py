@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.observe.call_table import escaped
 from maxwell.observe.number_format import joules, uncertainty
 from maxwell.observe.rate_limit_format import delay_parts
 from maxwell.records.energy_cost_pair import NOTHING, Amount
@@ -31,6 +32,7 @@ from maxwell.units import format_cost, format_count, format_energy
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from maxwell.records.bill_groups import BillGroup
     from maxwell.records.events import Event
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -51,11 +53,17 @@ def fleet_bills(processes: Sequence[ProcessRecord]) -> list[str]:
                 Bill(model for process in callers for model in job_models(process)).models()
             ),
             prior=None,
+            conversations=None,
             spend_max_microusd=None,
             request_credits=sum(process.request_credits for process in callers),
             energy_max_uj=max(process.energy_max_uj or 0 for process in callers),
         )
-        callers = [merged]
+        refusals = [
+            f"{process.name}: {line}"
+            for process in callers
+            for line in conversation_lines(process)[1:]
+        ]
+        return fleet_bills([merged]) + refusals
     return [f"{process.name}: " + "\n".join(call_lines(process)) for process in callers]
 
 
@@ -65,7 +73,31 @@ def call_lines(process: ProcessRecord) -> list[str]:
     if not models:
         return []
     cost = _cost_text(models, process.spend_max_microusd)
-    return [*call_details(process, f" and cost {cost}"), *overrun_lines(models), *omissions(models)]
+    return [
+        *call_details(process, f" and cost {cost}"),
+        *conversation_lines(process),
+        *overrun_lines(models),
+        *omissions(models),
+    ]
+
+
+def conversation_lines(process: ProcessRecord) -> list[str]:
+    """Returns a line about the costliest conversations, then lines about the refused ones."""
+    if (summary := process.conversations) is None:
+        return []
+    bound = "at least " if summary.is_partial else ""
+
+    def describe(group: BillGroup) -> str:
+        cost = format_cost(group.cost_microusd) if group.cost_microusd else joules(group.energy_uj)
+        return f"{group.title} ({bound}{cost})"
+
+    scope = " in the last attempt" if process.prior and process.prior.models else ""
+    costliest = ", ".join(map(describe, summary.costliest))
+    lines = [f"{bound}{summary.count:,} conversations{scope}; costliest: {costliest}"]
+    lines += [f"refused conversation {describe(one)}: {one.refusal}" for one in summary.refused]
+    if more := summary.refused_count - len(summary.refused):
+        lines.append(f"refused {bound}{format_count(more, 'more conversation')}")
+    return list(map(escaped, lines))
 
 
 def call_details(process: ProcessRecord, cost: str = "") -> list[str]:

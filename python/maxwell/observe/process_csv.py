@@ -16,7 +16,7 @@ import msgspec
 from maxwell.records.run_directory import CSV_COLUMNS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
@@ -33,6 +33,19 @@ def processes_csv(record: RunRecord) -> bytes:
 def spreadsheet_csv(columns: Iterable[str], rows: Iterable[Iterable[object]]) -> bytes:
     """Encodes a table without formulas. The BOM makes spreadsheets read it as UTF-8."""
     return csv_lines([columns, *rows]).encode("utf-8-sig")
+
+
+def struct_csv(kind: type[msgspec.Struct], items: Iterable[msgspec.Struct]) -> Iterator[bytes]:
+    """Yields a header and a line per item. A nested value is one cell of JSON."""
+
+    def cell(value: object) -> object:
+        if value is None or value is msgspec.UNSET:
+            return ""
+        return value if isinstance(value, str) else msgspec.json.encode(value).decode()
+
+    yield spreadsheet_csv(kind.__struct_fields__, [])
+    for item in items:
+        yield csv_lines([map(cell, msgspec.structs.astuple(item))]).encode()
 
 
 def csv_lines(rows: Iterable[Iterable[object]]) -> str:

@@ -56,6 +56,12 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """The time from the request to the end of the response, including the delay."""
     conversation: int = 0
     """The conversation's number within the attempt; 0 if the call is not part of one."""
+    conversation_name: str = ""
+    """The name that the program gave the conversation."""
+    start_id: int = 0
+    """Differs for each start of the job or its judge, at which all numbers begin again."""
+    labels: dict[str, str] = {}
+    """The labels that the request carried, such as `user`, and its `sub_budget`."""
     novelty_bits: int | None = None
     """The information that the request's latest step added to its conversation."""
     looping: bool = False
@@ -80,6 +86,9 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """Why the gateway refused the call, unless the cause was a lack of funds."""
     unfinished: bool = False
     """Whether the call is in flight or was cut off by a crash. Its cost is the reservation."""
+
+    def __hash__(self) -> int:
+        return hash((self.job, self.start_id, self.number, self.started_unix_ns, self.unfinished))
 
 
 class CallGap(msgspec.Struct, frozen=True, tag="gap", tag_field="kind"):
@@ -113,8 +122,10 @@ class CallMerger:
 
     def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
         """Yields the calls that are now known to have ended. `attempt` identifies the process."""
-        if attempt != self._attempt:
-            self._attempt = attempt
+        if not call.start_id:  # An earlier release recorded it.
+            call = replace(call, start_id=attempt)
+        if call.start_id != self._attempt:
+            self._attempt = call.start_id
             for lost in self.finish():
                 yield replace(lost, unfinished=False, failed=True, counted=False)
         if call.unfinished:
@@ -123,7 +134,8 @@ class CallMerger:
                 yield self._unfinished.pop(next(iter(self._unfinished)))
         else:
             self._unfinished.pop(call.number, None)
-            if call.refused or not call.is_deferred:  # Otherwise, the gateway sends it again.
+            # The gateway sends a deferred call again.
+            if call.refused or call.cost_microusd or not call.is_deferred:
                 yield call
 
     def finish(self) -> list[ModelCall]:

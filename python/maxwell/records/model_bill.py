@@ -150,6 +150,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The conversation's number within the job; 0 if the call is not part of one."""
     conversation_name: str = ""
     """The name that the request gave its conversation in a header; short and printable."""
+    labels: dict[str, str] = {}
+    """The labels that the request carries; few, short and printable."""
     novelty_bits: int | None = None
     """The information that the request's latest step added to its conversation."""
     loop: Loop | None = None

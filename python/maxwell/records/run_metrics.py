@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
+from maxwell.records.bill_groups import ConversationSummary
 from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import JobUsage
@@ -142,6 +143,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The loop that the command's model calls were in at the end."""
     gpu: GpuBill | None = None
     """Set if the process is a command that was assigned GPUs."""
+    conversations: ConversationSummary | None = None
+    """Set if the command's model calls formed several conversations."""
 
     def __post_init__(self) -> None:
         if not self.cause:
@@ -176,6 +179,7 @@ OPTIONAL_FIELDS: Final = (
     "vm",
     "replies",
     "loop",
+    "conversations",
     "gpu",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""

@@ -13,7 +13,10 @@ from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import STREAM_WIDTHS, CallTable
+from maxwell.observe.call_table import STREAM_WIDTHS, CallTable, group_lines
+from maxwell.records.bill_groups import BillGroup, split_bill
+from maxwell.records.call_list import ModelCall
+from maxwell.records.model_bill import ModelBill, total
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.util.signal_wakeup import wake_on_signals
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from maxwell.records.call_list import ModelCall
+    from maxwell.client.sync import SyncProcess
 
 
 @click.command()
@@ -33,7 +36,13 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Print calls as they end, across restarts, until the job exits. Requires a node.",
 )
-@click.option("--json", is_flag=True, help="Print one JSON object per call.")
+@click.option(
+    "--by",
+    metavar="KEY",
+    help="Split the bill by `conversation` or by a label, such as `user` or `metadata.sample`.",
+)
+@click.option("--json", is_flag=True, help="Print one JSON object per call or group.")
+@click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @run_option
 @node_option
 @common_options
@@ -43,7 +52,9 @@ def command(
     *,
     process: str,
     follow: bool,
+    by: str | None,
     json: bool,
+    csv: bool,
     run: Path | None,
     node: str | None,
 ) -> int:
@@ -56,30 +67,53 @@ def command(
 
     For a batch, lists the calls of each task in turn, with its job's name, across retries.
 
-    A node retains at least the last 8,000 or so calls of each of a job's last 17 attempts.
+    A node retains at least the last 8,000 or so calls of each of a job's last 17 attempts, or fewer
+    with long labels. `--by` shows the rest of the bill as `(unlisted)`.
     """
+    if csv and json:
+        raise click.UsageError("--csv and --json are mutually exclusive")
+    if follow and (csv or by):
+        raise click.UsageError("--follow cannot be used with --by or --csv")
     if follow:
         click.get_current_context().with_resource(wake_on_signals())
     if (job := process_of_node(process, run, node, settings)) is not None:
+        bill = total(job.info().models) if by else None
         calls = job.calls(follow=follow, on_gap=print_warning)
     elif follow:
         raise click.UsageError("--follow requires a process on a node; a run has events.jsonl")
     else:
-        calls = _saved_calls(process, run, settings)
+        calls, bill = _saved_calls(process, run, settings, with_bill=bool(by))
+    groups = split_bill(calls, by, bill) if by else []
+    if groups and groups[0].kind == "none":
+        print_warning(f"no call has {by!r}; without --by, each call's labels are listed")
+    items = groups if by else calls
     if json:
-        _print((msgspec.json.encode(call).decode() for call in calls), flush=follow)
-        return 0
-    has_jobs = job is not None and bool(job.info().batch)
-    table = CallTable(STREAM_WIDTHS, has_jobs=has_jobs) if follow else CallTable(has_jobs=has_jobs)
-    if follow:
-        _print([table.line(table.titles)], flush=True)
-        _print((table.line(table.cells(call)) for call in calls), flush=True)
-    elif rows := [table.cells(call) for call in calls]:
-        table.fit(rows)
-        _print(map(table.line, [table.titles, *rows]), flush=False)
-    elif not settings.quiet:
+        _print((msgspec.json.encode(item).decode() for item in items), flush=follow)
+    elif csv:
+        from maxwell.observe.process_csv import struct_csv
+
+        sys.stdout.buffer.writelines(struct_csv(BillGroup if by else ModelCall, items))
+    elif by:
+        _print(group_lines(by, groups), flush=False)
+    elif not _print_calls(calls, job, follow=follow) and not settings.quiet:
         print_note(f"no model calls are recorded for {process}")
     return 0
+
+
+def _print_calls(calls: Iterable[ModelCall], job: SyncProcess | None, *, follow: bool) -> bool:
+    """Prints the table of calls; returns False if there was nothing to print."""
+    has_jobs = job is not None and bool(job.info().batch)
+    if follow:
+        table = CallTable(STREAM_WIDTHS, has_jobs=has_jobs, has_conversations=True)
+        _print([table.line(table.titles)], flush=True)
+        _print((table.line(table.cells(call)) for call in calls), flush=True)
+    elif calls := list(calls):
+        has_several = any(call.conversation > 1 or call.conversation_name for call in calls)
+        table = CallTable(has_jobs=has_jobs, has_conversations=has_several)
+        rows = [table.cells(call) for call in calls]
+        table.fit(rows)
+        _print(map(table.line, [table.titles, *rows]), flush=False)
+    return bool(calls)
 
 
 def _print(lines: Iterable[str], *, flush: bool) -> None:
@@ -89,18 +123,25 @@ def _print(lines: Iterable[str], *, flush: bool) -> None:
             sys.stdout.flush()
 
 
-def _saved_calls(name: str, run: Path | None, settings: Settings) -> Iterator[ModelCall]:
+def _saved_calls(
+    name: str, run: Path | None, settings: Settings, *, with_bill: bool
+) -> tuple[Iterator[ModelCall], ModelBill | None]:
+    from maxwell.observe.model_call_format import job_models
     from maxwell.observe.paid_replies import node_event_logs
+    from maxwell.observe.report import Report
     from maxwell.observe.saved_calls import read_calls
 
+    bill = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:
         logs = [path for path in node_event_logs(records) if path.is_file()]
-        return read_calls(logs, name, is_node=True)
+        return read_calls(logs, name, is_node=True), bill
     run_dir = chosen_run(run, settings)
     if run_dir.race.is_file():
         raise ConfigError(
             f"{run_dir.path} holds a race, whose results do not include model calls",
             hint=f"if the race ran on a node, use `maxwell calls {name} --node NODE`",
         )
-    return read_calls([run_dir.events], name)
+    if with_bill and run_dir.report.is_file():
+        bill = total(job_models(Report.load(run_dir.path).process(name)))
+    return read_calls([run_dir.events], name), bill

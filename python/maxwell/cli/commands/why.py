@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,6 +23,7 @@ from maxwell.cli.ui.advised_commands import with_node
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
 from maxwell.observe.status_text import outcome_label, wait_notices
+from maxwell.records.model_bill import total
 from maxwell.records.run_directory import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
 
@@ -30,6 +32,8 @@ if TYPE_CHECKING:
     from maxwell.client.sync import SyncProcess
     from maxwell.observe.dollar_breakdown import DollarBreakdown
 
+SPLIT_TASKS_MAX: Final = 200
+"""The call logs of a larger batch take too long to read; `maxwell calls --by` splits its bill."""
 HINT_RUNS_MAX: Final = 8
 """Maximum number of recent runs listed in a hint."""
 
@@ -84,7 +88,7 @@ def command(
 
     Shows the outcome and its cause, the balance over time, a cost breakdown, recent bids and
     prices, and changes that would let the process run longer. For a process that calls models,
-    also shows dollars over time, by model and by tool.
+    also shows dollars over time, and by model, tool, conversation and label.
 
     For a batch, shows failures by cause, dollars and joules per successful task, the time lost to
     each limit, and the command that continues it.
@@ -93,6 +97,7 @@ def command(
     if daemon_process is not None:
         _explain_job(daemon_process, json=json)
         return 0
+    from maxwell.observe.dollar_breakdown import break_down
     from maxwell.observe.exit_explanation import (
         explain_process,
         explain_record,
@@ -100,7 +105,9 @@ def command(
         explanation_json,
     )
     from maxwell.observe.explain_text import explanation_view
+    from maxwell.observe.model_call_format import job_models
     from maxwell.observe.report import Report
+    from maxwell.observe.saved_calls import read_calls
 
     dollars = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
@@ -117,16 +124,15 @@ def command(
             print_note(
                 f"{run_dir.path}: no report found; the run was killed or is still in progress"
             )
-            explanation, has_calls = explain_unfinished(run_dir.events, process), True
+            explanation, has_calls, bill = explain_unfinished(run_dir.events, process), True, None
         else:
             report = Report.load(run_dir.path)
             explanation = explain_process(report, process)
-            has_calls = bool(report.process(process).models) and not explanation.log_gap
+            bill = total(job_models(report.process(process)))
+            has_calls = bill.calls > 0
         if has_calls:
-            from maxwell.observe.dollar_breakdown import break_down
-            from maxwell.observe.saved_calls import read_calls
-
-            dollars = break_down(read_calls([run_dir.events], process))
+            with suppress(ConfigError) if explanation.log_gap else nullcontext():
+                dollars = break_down(read_calls([run_dir.events], process), bill)
     if explanation.log_gap:
         print_warning(explanation.log_gap)
     if json:
@@ -151,16 +157,18 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         jobs = [one for one in active_jobs(client, [job.name]) if not one.call_wait]
         notices = wait_notices(jobs).items()
         text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
-    dollars = _dollars_of_job(job, status) if status.models and not status.batch else None
+    is_large = status.batch and status.batch.count > SPLIT_TASKS_MAX
+    dollars = _dollars_of_job(job, status) if status.models and not is_large else None
     if json:
         extra = {} if dollars is None else {"dollars": dollars}
         print_json({"process": status, "why": text, **extra})
         return
     lines = printable(text).rstrip().split("\n")
     if dollars is not None:
-        from maxwell.observe.dollar_breakdown import breakdown_sections
+        from maxwell.observe.dollar_breakdown import batch_sections, breakdown_sections
 
-        for title, body in breakdown_sections(dollars, stdout_console().width - 2).items():
+        sections = batch_sections if status.batch else breakdown_sections
+        for title, body in sections(dollars, stdout_console().width - 2).items():
             lines += ["", title, *(f"  {line}" for line in body)]
     click.echo("\n".join(map(str.rstrip, lines)))
 
@@ -169,8 +177,8 @@ def _dollars_of_job(job: SyncProcess, status: Process) -> DollarBreakdown | None
     from maxwell.observe.dollar_breakdown import break_down
 
     try:
-        calls = job.calls(on_gap=print_warning)
-        return break_down(call for call in calls if status.outcome or not call.unfinished)
+        calls = job.calls(on_gap=(lambda _: None) if status.batch else print_warning)
+        return break_down(calls, total(status.models))
     except MaxwellError as error:  # For example, the node runs an older version.
         print_warning(f"failed to list the model calls: {error.message}")
         return None

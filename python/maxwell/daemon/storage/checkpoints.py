@@ -115,6 +115,7 @@ def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> Proces
         born_ns=record.born_ns - (earlier.died_ns - earlier.born_ns),
         models=NO_USAGE.plus(0, (*earlier.models, *record.models)).models,
         prior=earlier.prior,
+        conversations=earlier.conversations or record.conversations,
         replies=earlier.replies if record.replies is None else record.replies.plus(earlier.replies),
     )
 

@@ -11,6 +11,7 @@ from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import has_daily_limit, out_of_funds
 from maxwell.engine.drivers.model_calls.bids import CallBids
+from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
 from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy, PurseAccess
 from maxwell.engine.drivers.model_calls.hold import CallHold
 from maxwell.engine.drivers.model_calls.monitor import CallMonitor, success_warning
@@ -57,7 +58,7 @@ GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
 _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
-    "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name",
+    "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 
@@ -163,6 +164,8 @@ class ModelCalls(PurseOwner):
         self._sent_at_ns: dict[int, int] = {}
         """When each call in flight was sent, on the clock of the job's time limit."""
         self._in_flight: dict[int, CallStep] = {}
+        self._conversation_bills = ConversationBills()
+        self._start_id = 0
         self._blocker = ""
         self._largest_call_microusd = 0
         self._advised: dict[str, int] = {}
@@ -324,6 +327,8 @@ class ModelCalls(PurseOwner):
 
         The details are the grant's dollar limit and the options that would allow a refused call.
         """
+        if conversations := self._conversation_bills.summary():
+            process = msgspec.structs.replace(process, conversations=conversations)
         shows_grant = process.spend_max_microusd is None and self._purse.overrun == NOTHING
         if shows_grant and (ceiling := self.dollars.grant_ceiling) is not None:
             ceiling += total(self._entry.prior.models).cost_microusd  # The bill spans all attempts.
@@ -357,6 +362,7 @@ class ModelCalls(PurseOwner):
             return
         self._is_closed = True
         self.gateway.close(may_wait=self._context.mode == "command")
+        self._conversation_bills.close()
         for member in self.shared_limits:
             member.close()
             self._context.scheduler.forget_if_unused(member.limit)
@@ -401,11 +407,14 @@ class ModelCalls(PurseOwner):
             self.refusal = self._stop_at_ns = None
         elif step.purse == 0 and step.step == "refused" and step.number:
             self._record_refusal(step)
+        self._conversation_bills.add(step)
+        # In microseconds, it is exact in JavaScript too.
+        self._start_id = self._start_id or self.gateway.process.clock.wall_ns() // 1_000
         self._write_event(step)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount
         if step.step == "refused" or not step.call.is_deferred:
-            self._context.tracing.record(entry, step)
+            self._context.tracing.record(entry, step, self._start_id)
         if step.step == "refused":
             self._monitor.check_refusal(step.call)
         elif step.step == "settled":
@@ -528,6 +537,7 @@ class ModelCalls(PurseOwner):
             process=self._entry.name,
             step=step.step,
             number=step.number,
+            start_id=self._start_id,
             paid_credits=(step.amount - step.overrun).energy_uj if is_paid else 0,
             **fields,
         )

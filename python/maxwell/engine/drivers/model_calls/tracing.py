@@ -45,14 +45,16 @@ class CallTracing:
         self._quiet_until_ns = 0
         self._salt = os.urandom(16)
 
-    def record(self, entry: ProcessEntry, step: CallStep) -> None:
+    def record(self, entry: ProcessEntry, step: CallStep, start_id: int = 0) -> None:
         """Handles a step of a call. The first reservation loads the SDK while its call runs."""
         if not self._is_on:
             return
         if self._export is None:
             self._export = SpanExport(os.environ)
         if step.step != "reserved":
-            caller = Caller(entry.name, entry.config.account, self.node, self._trace_id(entry))
+            caller = Caller(
+                entry.name, entry.config.account, self.node, self._trace_id(entry), start_id
+            )
             self._export.add(call_span(caller, step, self._clock.wall_ns()))
 
     def report(self, now_ns: int) -> None:

@@ -24,6 +24,7 @@ from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
 from maxwell.gateway.worker.calls.waiting_client import WaitingClient
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.loops.replies import Reply
+from maxwell.gateway.worker.parsing.labels import call_labels
 from maxwell.gateway.worker.parsing.response_reader import StreamReader, read_body
 from maxwell.gateway.worker.parsing.stream_parser import (
     STREAM_TYPES,
@@ -146,6 +147,8 @@ class Call:
             Refusal: funds are insufficient, the provider is unreachable or times out, or the call
                 cannot wait any longer.
         """
+        if labels := call_labels(self._request.headers, self._parsed.labels, purse):
+            self._record = replace(self._record, labels=labels)
         if conversation is not None:
             self._conversation, self._record = conversation, conversation.annotate(self._record)
         parsed, upstream, record = self._parsed, self._upstream, self._record

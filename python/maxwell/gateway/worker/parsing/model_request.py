@@ -13,6 +13,7 @@ import msgspec
 
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import Json
+from maxwell.gateway.worker.parsing.labels import body_labels, with_valid_labels
 from maxwell.gateway.worker.parsing.multipart_form import parse_form
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
 from maxwell.gateway.worker.pricing.web_search import WebSearch
@@ -27,8 +28,8 @@ UNBOUNDED_TOKENS: Final = 2_000_000
 """Placeholder token count for input of unknown size, capped by the model's context window."""
 PROOF_FIELD: Final = "maxwell_proof"
 """The request field that asks for a proof, and the response field that holds it."""
-FORM_FIELDS: Final = ("model", "n", "output_format", "quality", "size")
-"""The fields of a multipart request that affect its cost."""
+FORM_FIELDS: Final = ("model", "n", "output_format", "quality", "size", "user")
+"""The fields of a multipart request that affect its cost or label it."""
 CACHE_WORDS: Final = ("cache_control", "prompt_cache_options", "ttl")
 """The keys by which a request asks for cache writes."""
 _FIELD_BYTES_MAX: Final = 1_024
@@ -95,6 +96,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         is_media: whether the endpoint generates images or speech, or transcribes audio.
         characters: the length of the text, if the model is billed by the character.
         form: the multipart body to forward. If it is set, `body` has only the `FORM_FIELDS`.
+        labels: the labels in the body.
     """
 
     body: Json
@@ -129,6 +131,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     is_media: bool = False
     characters: int = 0
     form: bytes = b""
+    labels: dict[str, str] = {}
 
     @property
     def models(self) -> list[str]:
@@ -170,6 +173,8 @@ def parse_request(
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         cause = str(error)
         if _LONE_SURROGATE.search(_PAIR_OR_BACKSLASH.sub(b"", data)):
+            if repaired := with_valid_labels(data):
+                return parse_request(api, repaired, model)
             cause = "a string has half of a surrogate pair, as if it was cut within a character"
         raise Refusal("request", f"the request is not a JSON object: {cause}") from error
     name = model or body.get("model")
@@ -184,6 +189,7 @@ def parse_request(
         )
     input_tokens = len(text) + undecoded_bytes + HIDDEN_TOKENS
     request = ModelRequest(body=body, model=name, input_tokens=input_tokens, history=history)
+    request.labels = body_labels(body)
     request.is_stream = body.get("stream") is True
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
         request.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
@@ -231,7 +237,7 @@ def parse_form_request(
     parts = parse_form(content_type, data)
     fields: Json = {}
     for name, content, _ in parts:
-        if name in fields:
+        if name in fields and name != "user":
             raise Refusal("request", f"the form has more than one {name!r}")
         if name in FORM_FIELDS:
             text = bytes(content[:_FIELD_BYTES_MAX]).decode(errors="replace")

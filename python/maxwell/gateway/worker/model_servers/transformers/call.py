@@ -50,9 +50,12 @@ class TransformerCall(MeteredCall):
         model: ServedTransformer,
         validated: TransformerRequest,
         pool: WorkerPool,
+        labels: dict[str, str],
     ) -> None:
         # The cost depends on CPU time alone, so the reservation needs no token bounds.
-        parsed = ModelRequest(body={}, model=model.name, input_tokens=0, output_tokens=0)
+        parsed = ModelRequest(
+            body={}, model=model.name, input_tokens=0, output_tokens=0, labels=labels
+        )
         super().__init__(request, route, parsed, upstream, budget_client)
         self._model = model
         self._validated = validated

@@ -18,6 +18,7 @@ from maxwell.gateway.worker.model_servers.transformers.call import TransformerCa
 from maxwell.gateway.worker.model_servers.transformers.responses import model_object
 from maxwell.gateway.worker.model_servers.transformers.worker_pool import WorkerPool
 from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text, decode
+from maxwell.gateway.worker.parsing.labels import body_labels
 from maxwell.gateway.worker.parsing.large_requests import request_object
 from maxwell.gateway.worker.parsing.offload import offload_if_large
 from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, metered_rates
@@ -120,6 +121,7 @@ class TransformerService:
             text = f"registered models serve /chat/completions and /embeddings, not {route.path}"
             raise Refusal("request", text)
         validated = await offload_if_large(data, lambda: parse(request_object(data), model))
+        labels = await offload_if_large(data, lambda: body_labels(request_object(data)))
         step = None
         if route.api is CHAT:
             step = await offload_if_large(
@@ -136,6 +138,7 @@ class TransformerService:
                 model=model,
                 validated=validated,
                 pool=self._pool,
+                labels=labels,
             )
             with self._conversations.follow(step, conversation_name(request)) as conversation:
                 return await call.run(purse, conversation)
