@@ -55,3 +55,11 @@ def test_named_server_is_metered(mode):
         result = mode.run(job)
     assert result.statuses == [200], result.summary
     assert "any GPU energy of the model server" in mode.why(result.run)
+
+
+@only("node")
+def test_own_list_does_not_reveal_the_key_of_the_node(private_mode, lab):
+    own = {"MAXWELL_GATEWAY_SERVERS": "own", "OWN_BASE_URL": lab["LAB_BASE_URL"]}
+    job = Job([INSPECT, chat(service="lab")], environ=own, spend_max="1USD")
+    result = private_mode(environ=NAMED | lab).run(job).verify("finished")
+    assert KEY not in str(result.run.events("inspect"))

@@ -60,3 +60,15 @@ def test_confined_mcp_server_is_counted(harness_project, provider):
     write_dotenv(harness_project, provider.environ("openai"))
     run = harness_project.run_agent("mcp", {}, "--confine", "--env-file", ".env")
     assert_served_and_billed(run, provider)
+
+
+@pytest.mark.parametrize(
+    ("agent", "model"),
+    [("inspect", "openai-api/hosted-vllm/gpt-4o"), ("litellm", "hosted_vllm/gpt-4o")],
+)
+def test_named_server_is_billed(harness_project, provider, agent, model):
+    environ = {k.replace("OPENAI", "HOSTED_VLLM"): v for k, v in provider.environ("openai").items()}
+    environ |= {"MAXWELL_GATEWAY_SERVERS": "hosted-vllm", "MODEL": model}
+    run = harness_project.run_agent(agent, environ)
+    assert_served_and_billed(run, provider)
+    assert "bypass" not in run.stderr

@@ -21,6 +21,7 @@ from maxwell.executor.guest_environment import (
 )
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.shared.environment import is_set_up
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -58,6 +59,9 @@ class HostServices(NamedTuple):
 def command_environment(spec: ProcessConfig) -> dict[str, str]:
     """Returns a command's environment before the model gateway changes it."""
     environ = dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
+    inherited = "" if spec.env_only else os.environ.get(SERVERS_VARIABLE)
+    if inherited and inherited != environ[SERVERS_VARIABLE]:
+        environ[SERVERS_VARIABLE] += f",{inherited}"  # Their keys must still be withheld.
     # Python buffers a piped stdout, so results would arrive late, or never if it is killed.
     return {"PYTHONUNBUFFERED": "1", **environ} if spec.rewards else environ
 
