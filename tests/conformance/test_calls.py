@@ -1,6 +1,7 @@
 """`maxwell calls`, `why` and `ps` show where a job's dollars went."""
 
 import asyncio
+import csv
 import json
 import shutil
 import signal
@@ -16,6 +17,7 @@ from conformance.steps import one_cent_call
 from daemon.browser import open_page
 from maxwell import MaxwellError, connect_sync
 from maxwell.api.state_dir import read_connection_info
+from maxwell.gateway.worker.parsing.offload import INLINE_BYTES_MAX
 from support.program import await_true
 
 
@@ -58,6 +60,92 @@ def test_calls_match_the_invoice(mode, mode_name):
         assert "--follow requires" in cli("calls", run.name, "--follow", *where).err
 
 
+def labelled_call(user, **fields):
+    kind, service, path, body = one_cent_call()
+    return kind, service, path, body | {"user": user, **fields}
+
+
+@pytest.mark.slow
+def test_bill_is_split_by_conversation_and_label(mode):
+    job = [labelled_call("=ann"), labelled_call("=ann"), labelled_call("\ud83d"), one_cent_call()]
+    result = mode.run(Job(job, spend_max="1USD"))
+    run, where = result.run, source(mode, result.run)
+    assert result.statuses == [200] * 4
+    export = output_of("calls", run.name, "--by", "user", "--csv", *where)
+    rows = csv.DictReader(export.removeprefix("\ufeff").splitlines())
+    assert {row["name"]: int(row["cost_microusd"]) for row in rows} == {
+        "'=ann": 20_000,
+        r"\ud83d": 10_000,
+        "(none)": 10_000,
+    }
+    assert [one["cost_microusd"] for one in calls(mode, run, "--by", "conversation")] == [
+        10_000
+    ] * 4
+    why = output_of("why", run.name, *where)
+    assert "4 conversations; costliest: #1 user==ann (0.01 USD)" in why
+    assert "dollars by user" in why
+
+
+@pytest.mark.extended
+@only("command")
+def test_printed_bill_names_a_refused_conversation(mode):
+    large = steps.chat("a " * INLINE_BYTES_MAX, user="bob")  # A child process decodes it.
+    result = mode.run(Job([labelled_call("ann"), large], conversation_spend_max="0.02USD"))
+    assert "2 conversations; costliest: #1 user=ann (0.01 USD)" in result.summary
+    assert "refused conversation #2 user=bob" in result.summary
+
+
+@pytest.mark.slow
+@only("node")
+def test_each_of_1000_conversations_has_its_own_bill(mode):
+    def conversation(n):
+        first = steps.user(steps.prompt(output_tokens=1 + n))
+        second = [*first, {"role": "assistant", "content": "ok"}, *first]
+        return [steps.chat(messages=m, user=str(n), max_tokens=1_000) for m in (first, second)]
+
+    result = mode.run(
+        Job([steps.parallel(*map(conversation, range(1_000)))], funds=None, spend_max="99USD")
+    )
+    assert result.statuses == [200] * 2_000
+    groups = calls(mode, result.run, "--by", "conversation")
+    assert {int(g["labels"]["user"]): (g["calls"], g["output_tokens"]) for g in groups} == {
+        n: (2, 2 + 2 * n) for n in range(1_000)
+    }
+    assert sum(group["cost_microusd"] for group in groups) == result.billed("cost_microusd")
+
+
+@pytest.mark.slow
+@only("node")
+def test_conversation_has_one_bill_across_a_restart(mode):
+    history = [*steps.user("hi"), {"role": "assistant", "content": "ok"}, *steps.user("go on")]
+    first = [steps.chat("hi"), steps.exit_with(1)]
+    job = Job([steps.chat(messages=history)], [first], spend_max="1USD", restart="on-failure")
+    assert [one["calls"] for one in calls(mode, mode.run(job).run, "--by", "conversation")] == [2]
+
+
+@pytest.mark.slow
+@only("node")
+def test_rotated_calls_remain_in_the_split(mode):
+    call = labelled_call("ann", metadata={f"{n:070}": '"' * 128 for n in range(23)})
+    result = mode.run(Job([call] * 1_200, funds=None, spend_max="99USD"))
+    with connect_sync(mode.home.state) as node:
+        groups = node.process(result.run.name).bill_by("user")
+    assert [group.name for group in groups] == ["ann", "(unlisted)"]
+    assert sum(group.cost_microusd for group in groups) == result.invoice.total_microusd
+
+
+@pytest.mark.slow
+@only(*DAEMON_MODES)
+def test_bill_of_a_batch_is_split(mode):
+    run = mode.prepare(Job([labelled_call("ann"), labelled_call("bob")], spend_max="1USD"))
+    assert mode._submit(run, "--count", "2", "--wait").code == 0
+    with connect_sync(mode.home.state) as node:
+        batch = node.process(run.name)
+        assert [(one.name, one.calls) for one in batch.bill_by("user")] == [("ann", 2), ("bob", 2)]
+        assert [one.cost_microusd for one in batch.bill_by()] == [10_000] * 4
+    assert "dollars by user" in mode.why(run)
+
+
 @pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_following_spans_restarts(mode):
@@ -83,6 +171,12 @@ def test_calls_survive_a_crash_of_the_node(mode_name, private_mode):
     mode.worker.restart(signal.SIGKILL)
     mode.wait(run)
     assert [call["counted"] for call in calls(mode, run)] == [True, False, True]
+    groups = calls(mode, run, "--by", "conversation")
+    assert {one["name"]: bool(one["unconfirmed_microusd"]) for one in groups} == {
+        "#1": False,
+        "#2": True,
+        "#3": False,
+    }
 
 
 @pytest.mark.slow
@@ -122,7 +216,7 @@ def test_web_ui_shows_dollars_by_model_and_tool(tmp_path, provider):
     if program is None:
         pytest.skip("no chromium")
     tools = {"model": "<b>m</b>", "tools": ["<i>", "b"], "cost_microusd": 400_000}
-    tools |= {"started_unix_ns": 0, "duration_ns": 0}
+    tools |= {"started_unix_ns": 0, "duration_ns": 0, "labels": {"user": "<u>"}}
 
     def rows(name):
         return f"[...document.querySelectorAll('#{name} tr')].map(row => row.textContent)"
@@ -134,6 +228,13 @@ def test_web_ui_shows_dollars_by_model_and_tool(tmp_path, provider):
             await page.wait_until(f"{rows('by-model')}[0] === 'gpt-4o$0.02'")
             await page.run(f"spending.add({json.dumps(tools)}); spending.paint()")
             assert await page.run(rows("by-tool")) == ["<i>$0.20", "b$0.20", "(no tool)$0.02"]
+            assert await page.run(rows("splits")) == [
+                "#1$0.01",
+                "#2$0.01",
+                "(none)$0.40",
+                "<u>$0.40",
+                "(none)$0.02",
+            ]
             assert page.console_errors == []
 
     with cluster(tmp_path, "a", has_page=True) as (a,):

@@ -26,7 +26,7 @@ def step(cost_microusd, **fields):
 
 
 @pytest.mark.parametrize("starts", [[(1, 0), (2, 0)], [(1, 5), (1, 6)]], ids=["released", "moved"])
-def test_only_a_name_continues_a_conversation_after_a_restart(starts):
+def test_reused_number_is_another_conversation(starts):
     log = b""
     for pid, start_id in starts:
         for name in ("", "ann"):
@@ -34,7 +34,7 @@ def test_only_a_name_continues_a_conversation_after_a_restart(starts):
                 start_id=start_id, conversation=1, conversation_name=name, cost_microusd=2
             )
             log += frame(STDOUT, encode_step(pid, call))
-    assert costs(CallLogDecoder().feed(log)) == {"ann": 4, "#1": 2, "#1 (start 2)": 2}
+    assert costs(CallLogDecoder().feed(log)) == {"ann": 4, "#1": 2, "#1.2": 2}
 
 
 def test_reservation_counts_only_if_the_bill_charges_it():

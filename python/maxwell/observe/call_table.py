@@ -110,7 +110,7 @@ def group_lines(by: str, groups: Sequence[BillGroup]) -> list[str]:
         "cost": [format_cost(group.cost_microusd) for group in groups],
         "energy": [joules(group.energy_uj) for group in groups],
     }
-    notes = [escaped(f"{labels_text(g.labels)} {g.refusal}".strip()) for g in groups]
+    notes = [escaped(", ".join(filter(None, [g.refusal, labels_text(g.labels)]))) for g in groups]
     table = [
         Column(title=label(by), cells=[escaped(g.name) for g in groups], rank=0, justify="left"),
         *(Column(title=title, cells=cells, rank=0) for title, cells in columns.items()),

@@ -85,10 +85,11 @@ def conversation_lines(process: ProcessRecord) -> list[str]:
     """Returns a line about the costliest conversations, then lines about the refused ones."""
     if (summary := process.conversations) is None:
         return []
+    is_priced = any(group.cost_microusd for group in summary.costliest)
     bound = "at least " if summary.is_partial else ""
 
     def describe(group: BillGroup) -> str:
-        cost = format_cost(group.cost_microusd) if group.cost_microusd else joules(group.energy_uj)
+        cost = format_cost(group.cost_microusd) if is_priced else joules(group.energy_uj)
         return f"{group.title} ({bound}{cost})"
 
     scope = " in the last attempt" if process.prior and process.prior.models else ""

@@ -90,18 +90,18 @@ def distinguished(shown: Iterable[BillGroup], among: Iterable[BillGroup]) -> lis
 
 
 class ConversationNames:
-    """Names conversations. Their numbers begin again whenever a job or its judge starts."""
+    """Names conversations. If a job uses the number 7 again, that one is `#7.2`."""
 
     def __init__(self) -> None:
-        self._starts: dict[str, dict[int, int]] = {}
+        self._starts: dict[tuple[str, int], dict[int, int]] = {}
 
     def of(self, call: ModelCall) -> str:
         """Returns a name within the call's job; empty if the call is in no conversation."""
-        starts = self._starts.setdefault(call.job or "", {})
-        start = starts.setdefault(call.start_id, len(starts) + 1)
         if call.conversation_name or not call.conversation:
             return call.conversation_name
-        return f"#{call.conversation}" + (f" (start {start})" if start > 1 else "")
+        starts = self._starts.setdefault((call.job or "", call.conversation), {})
+        start = starts.setdefault(call.start_id, len(starts) + 1)
+        return f"#{call.conversation}" + (f".{start}" if start > 1 else "")
 
 
 class BillSplit:

@@ -55,11 +55,11 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     duration_ns: int = 0
     """The time from the request to the end of the response, including the delay."""
     conversation: int = 0
-    """The conversation's number within the attempt; 0 if the call is not part of one."""
+    """The conversation's number; 0 if the call is not part of one."""
     conversation_name: str = ""
     """The name that the program gave the conversation."""
     start_id: int = 0
-    """Differs for each start of the job or its judge, at which all numbers begin again."""
+    """Changes when the numbers of conversations may repeat, as in a retried task."""
     labels: dict[str, str] = {}
     """The labels that the request carried, such as `user`, and its `sub_budget`."""
     novelty_bits: int | None = None
@@ -118,14 +118,14 @@ class CallMerger:
 
     def __init__(self) -> None:
         self._unfinished: dict[int, ModelCall] = {}
-        self._attempt = 0
+        self._attempt = 0, 0
 
     def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
         """Yields the calls that are now known to have ended. `attempt` identifies the process."""
         if not call.start_id:  # An earlier release recorded it.
             call = replace(call, start_id=attempt)
-        if call.start_id != self._attempt:
-            self._attempt = call.start_id
+        if (attempt, call.start_id) != self._attempt:
+            self._attempt = attempt, call.start_id
             for lost in self.finish():
                 yield replace(lost, unfinished=False, failed=True, counted=False)
         if call.unfinished:

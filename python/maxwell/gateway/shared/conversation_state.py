@@ -58,6 +58,8 @@ class SavedConversations:
 
     def __init__(self) -> None:
         self.last_number = 0
+        self.start_id = 0
+        """Tells these conversations from a job's earlier ones with the same numbers."""
         self.states: Final = Recent[int | str, ConversationState]()
 
     def save(self, state: ConversationState | None) -> None:

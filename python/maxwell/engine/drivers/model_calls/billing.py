@@ -165,7 +165,6 @@ class ModelCalls(PurseOwner):
         """When each call in flight was sent, on the clock of the job's time limit."""
         self._in_flight: dict[int, CallStep] = {}
         self._conversation_bills = ConversationBills()
-        self._start_id = 0
         self._blocker = ""
         self._largest_call_microusd = 0
         self._advised: dict[str, int] = {}
@@ -408,13 +407,14 @@ class ModelCalls(PurseOwner):
         elif step.purse == 0 and step.step == "refused" and step.number:
             self._record_refusal(step)
         self._conversation_bills.add(step)
+        saved = self.gateway.conversations
         # In microseconds, it is exact in JavaScript too.
-        self._start_id = self._start_id or self.gateway.process.clock.wall_ns() // 1_000
+        saved.start_id = saved.start_id or self.gateway.process.clock.wall_ns() // 1_000
         self._write_event(step)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount
         if step.step == "refused" or not step.call.is_deferred:
-            self._context.tracing.record(entry, step, self._start_id)
+            self._context.tracing.record(entry, step, saved.start_id)
         if step.step == "refused":
             self._monitor.check_refusal(step.call)
         elif step.step == "settled":
@@ -537,7 +537,7 @@ class ModelCalls(PurseOwner):
             process=self._entry.name,
             step=step.step,
             number=step.number,
-            start_id=self._start_id,
+            start_id=self.gateway.conversations.start_id,
             paid_credits=(step.amount - step.overrun).energy_uj if is_paid else 0,
             **fields,
         )
