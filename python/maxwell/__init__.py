@@ -18,6 +18,7 @@ from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from maxwell.client.aio import connect
+    from maxwell.client.process_limit import spend_limit
     from maxwell.client.sync import connect_sync
     from maxwell.client.temporary_node import local_node
     from maxwell.config import FleetConfig, load_fleet
@@ -77,6 +78,7 @@ _LAZY_EXPORTS: Final = {
     "maxwell.race.api": ("run_race", "run_race_async"),
     "maxwell.race.result": ("RaceResult",),
     "maxwell.client.aio": ("connect",),
+    "maxwell.client.process_limit": ("spend_limit",),
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.temporary_node": ("local_node",),
 }
@@ -120,4 +122,5 @@ __all__ = [
     "run_fleet",
     "run_race",
     "run_race_async",
+    "spend_limit",
 ]

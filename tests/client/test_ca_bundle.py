@@ -13,6 +13,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
+from cryptography import x509
 
 from maxwell.api.node_address import Address
 from maxwell.client.ca_bundle import BUNDLE_VARIABLES, bundle_variables
@@ -115,6 +116,18 @@ def test_certificate_with_the_wrong_names_is_rejected(serve, tmp_path, names, me
     with pytest.raises(NodeError, match=message):
         bundle_variables(serve(names), tmp_path / "ca.pem", pytest.fail)
     assert not (tmp_path / "ca.pem").exists()
+
+
+def test_certificate_without_constraints_needs_an_explicit_bundle(serve, tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        "maxwell.util.name_constraints.name_constraints", lambda _: x509.OCSPNoCheck()
+    )
+    address, warnings = serve(), []
+    with pytest.raises(NodeError, match="any host"):
+        bundle_variables(address, None, pytest.fail)
+    bundle_variables(address, tmp_path / "ca.pem", warnings.append)
+    assert "any host" in warnings[0]
+    assert_trusts(tmp_path / "ca.pem", address)
 
 
 def test_authority_and_wrong_pin_are_rejected(serve, tmp_path):

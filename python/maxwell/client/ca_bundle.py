@@ -44,7 +44,13 @@ def bundle_variables(
         NodeError: MX2021 if the certificate is not the pinned one, or is unfit for a bundle.
     """
     certificate = _pinned_certificate(address)
-    _check(certificate, address, warn)
+    if not _check(certificate, address):
+        risk = f"the certificate of {address} has no name constraints, so programs such as Codex "
+        risk += "trust it for any host"
+        if path is None:
+            hint = f"{_RENEW}; or accept that with `maxwell grant env --ca-bundle FILE`"
+            raise NodeError(risk, code="MX2021", hint=hint)
+        warn(f"{risk}; {_RENEW}")
     if not (roots := _roots()):
         warn("no public root certificates were found, so other HTTPS servers will be rejected")
     blocks = dict.fromkeys([ssl.DER_cert_to_PEM_cert(certificate).strip(), *roots])
@@ -75,8 +81,11 @@ def _pinned_certificate(address: Address) -> bytes:
         raise unreachable_error(address, error.strerror) from error
 
 
-def _check(certificate: bytes, address: Address, warn: Callable[[str], object]) -> None:
-    """Rejects a certificate that programs would not accept, or would accept for other sites."""
+def _check(certificate: bytes, address: Address) -> bool:
+    """Rejects a certificate that programs would not accept, or would accept for other sites.
+
+    Returns whether it has name constraints, which those from Maxwell 0.3 lack.
+    """
 
     def unfit(why: str, hint: str) -> NodeError:
         return NodeError(f"the certificate of {address} {why}", code="MX2021", hint=hint)
@@ -98,8 +107,7 @@ def _check(certificate: bytes, address: Address, warn: Callable[[str], object]) 
     for host in hosts:
         if host != address.host and not _PRIVATE_NAME.fullmatch(host):
             raise unfit(f"could impersonate {host!r}", "if that is the node, use it in the URL")
-    if all(extension.value != constraints for extension in extensions):
-        warn(f"programs that use rustls will trust this node's certificate for any host; {_RENEW}")
+    return any(extension.value == constraints for extension in extensions)
 
 
 def _roots() -> list[str]:

@@ -34,7 +34,7 @@ _module_option = click.option(
 )
 
 
-@click.group(subcommand_metavar="new|limit|narrow|e2b|show|ls|revoke ...")
+@click.group(subcommand_metavar="new|limit|narrow|env|e2b|show|ls|revoke ...")
 @common_options
 def command() -> None:
     """Manage tokens that delegate a budget.
@@ -48,6 +48,7 @@ def command() -> None:
       maxwell grant new --spend-max 5USD --for alice --expires 7d
       MAXWELL_GRANT=$TOKEN maxwell submit --wait agent.wasm
       maxwell grant narrow $TOKEN --spend-max 1USD --expires 1h
+      export $(maxwell grant env $TOKEN)
       maxwell grant revoke $TOKEN
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
 
@@ -178,6 +179,59 @@ def narrow(
     elif energy is not None:
         print_warning("on a dollar-only grant, --energy limits only CPU time and memory")
     sys.stdout.write(f"{text}\n")
+    return 0
+
+
+@command.command()
+@click.argument("token", required=False)
+@click.option(
+    "--conversation-spend-max", metavar="COST", help="Limit on the cost of each conversation."
+)
+@click.option(
+    "--on-loop",
+    type=click.Choice(("warn", "refuse", "ignore")),
+    help="What to do with the calls of a looping conversation.  [default: warn]",
+)
+@click.option(
+    "--ca-bundle",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Where to write the CA bundle of a self-signed node.  [default: in the cache]",
+)
+@json_option
+@node_option
+@common_options
+def env(
+    *,
+    token: str | None,
+    ca_bundle: Path | None,
+    json: bool,
+    node: str | None,
+    **options: str | None,
+) -> int:
+    """Print the variables with which any program spends a grant on model calls.
+
+    The grant needs a dollar limit, and the node a provider's key. For use on another machine, pass
+    the node's HTTPS URL as --node. TOKEN defaults to MAXWELL_GRANT.
+    """
+    import shlex
+
+    from maxwell.client.grant_env import PLAIN_VALUE, fetch_env, missing_providers
+    from maxwell.client.sync import connect_sync
+
+    with connect_sync(node, grant=_resolve_token(token)) as holder:
+        if ca_bundle and not (holder.address.is_remote and holder.address.fingerprint):
+            raise click.UsageError("--ca-bundle requires a --node URL that ends with #sha256=…")
+        found = fetch_env(holder, options, print_warning, ca_bundle)
+    if missing := missing_providers(found.variables):
+        print_warning(f"the node has no key for {missing}; calls with your own are not counted")
+    if json:
+        print_json(found)
+        return 0
+    for name, value in found.variables.items():
+        # Only local settings can need quotes, which `export $(…)` would not remove.
+        is_plain = PLAIN_VALUE.fullmatch(value)
+        sys.stdout.write(f"{name}={value if is_plain else shlex.quote(value)}\n")
     return 0
 
 

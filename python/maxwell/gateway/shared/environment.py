@@ -236,14 +236,18 @@ def variables(
             found[variable] = f"{base}/{name}{spec.mount}{path}"
     if servers := {*names, *listed_names(environ, SERVERS_VARIABLE)} - PROVIDERS.keys():
         found[SERVERS_VARIABLE] = ",".join(sorted(servers))
-    if any(environ.get(name) or environ.get(name.upper()) for name in _PROXIES):
-        # Clients would otherwise send loopback requests to the proxy.
-        known = environ.get("no_proxy") or environ.get("NO_PROXY") or ""
-        hosts = [host for host in known.split(",") if host.strip()]
-        # For many clients, an asterisk means all hosts only if it is the whole value.
-        exempt = "*" if known.strip() == "*" else ",".join([*hosts, "127.0.0.1"])
-        found["NO_PROXY"] = found["no_proxy"] = exempt
-    return found
+    return found | proxy_exemption(environ)
+
+
+def proxy_exemption(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that keep clients from sending loopback requests to a proxy."""
+    if not any(environ.get(name) or environ.get(name.upper()) for name in _PROXIES):
+        return {}
+    known = environ.get("no_proxy") or environ.get("NO_PROXY") or ""
+    hosts = [host.strip() for host in known.split(",") if host.strip()]
+    # For many clients, an asterisk means all hosts only if it is the whole value.
+    exempt = "*" if known.strip() == "*" else ",".join([*hosts, "127.0.0.1"])
+    return {"NO_PROXY": exempt, "no_proxy": exempt}
 
 
 def _nonempty(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
