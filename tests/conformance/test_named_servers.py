@@ -58,8 +58,9 @@ def test_named_server_is_metered(mode):
 
 
 @only("node")
-def test_own_list_does_not_reveal_the_key_of_the_node(private_mode, lab):
+def test_own_list_adds_to_that_of_the_node(private_mode, lab):
+    skip_without_sandbox()
     own = {"MAXWELL_GATEWAY_SERVERS": "own", "OWN_BASE_URL": lab["LAB_BASE_URL"]}
-    job = Job([INSPECT, chat(service="lab")], environ=own, spend_max="1USD")
+    job = Job([INSPECT, chat(service="lab")], environ=own, confine=True, spend_max="1USD")
     result = private_mode(environ=NAMED | lab).run(job).verify("finished")
     assert KEY not in str(result.run.events("inspect"))
