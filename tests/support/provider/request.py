@@ -46,6 +46,8 @@ class Behavior:
     """Anthropic: sends an `error` event after `message_start`."""
     decline_after: int = -1
     """Anthropic: hands over to the first fallback model after this many output tokens."""
+    tool_calls: int = 1
+    """The number of tool results after which the model answers."""
     searches: int = 3
     """Web searches that the model runs unless the request's maximum is lower."""
     result_tokens: int = 5_000
@@ -152,10 +154,11 @@ class Request:
         self.call.output_tokens = self.invoice.lines[-1].output_tokens
 
     def tool_call(self, functions: list[dict], result_marker: str) -> tuple[str, dict] | None:
-        """Returns a call of the first function, unless the request contains a tool result."""
+        """Returns a call of the first function, unless the request has enough tool results."""
         named = [function for function in functions if "name" in function]
         named = [function for function in named if "web_search_" not in str(function.get("type"))]
-        if not named or re.search(result_marker, json.dumps(self.body)):
+        wanted = self.behavior.tool_calls
+        if not named or len(re.findall(result_marker, json.dumps(self.body))) >= wanted:
             return None
         schemas = (v for key, v in named[0].items() if re.match("parameters|input_schema", key))
         return named[0]["name"], _example({"type": "object", **(next(schemas, None) or {})})

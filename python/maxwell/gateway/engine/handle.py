@@ -287,7 +287,7 @@ class Gateway:
 
         Neither event makes `process` readable, so the caller must poll it again.
         """
-        return not self._owner.retries_calls and bool(self.calls.waiting or self._uncommitted)
+        return not self._owner.retries_calls and bool(self.calls.is_waiting or self._uncommitted)
 
     def serve(self) -> None:
         """Handles the messages in `inbox`, and retries the calls that are waiting."""
@@ -490,7 +490,7 @@ class Gateway:
         if self._unapproved and self.calls.approvals is not None:
             self._create_approved_sub_budgets(self.calls.approvals)
         self._requeue_overdrawn()
-        if self._release_committed() and self.calls.waiting:
+        if self._release_committed() and self.calls.is_waiting:
             self._decide()
         for decision in self.calls.take_overdue():
             self._send(self._reply(decision))

@@ -56,6 +56,10 @@ if TYPE_CHECKING:
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
+_FINISHING: Final = (
+    "waiting for some conversations to finish before others continue, because the remaining funds "
+    "may not cover them all"
+)
 _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
     "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
@@ -198,7 +202,9 @@ class ModelCalls(PurseOwner):
 
     @property
     def provider_wait(self) -> str:
-        """Describes an unusual wait for a provider, if there is one."""
+        """Describes an unusual wait for a provider or for funds, if there is one."""
+        if self.gateway.calls.postponed and not self._monitor.silence:
+            return _FINISHING
         if not self.gateway.in_flight:
             return ""
         return AWAITING_REPLIES if self._entry.is_stopping else self._monitor.silence
@@ -246,7 +252,7 @@ class ModelCalls(PurseOwner):
         context, entry, calls = self._context, self._entry, self.gateway.calls
         context.scheduler.track(self.gateway)
         if entry.config.deadline_ns is not None or context.mode != "node":
-            is_held = bool(calls.waiting or entry.call_wait) and not calls.in_flight
+            is_held = bool(calls.is_waiting or entry.call_wait) and not calls.in_flight
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
 
     def on_silence(self, model: str, silent_s: int) -> None:

@@ -105,4 +105,4 @@ class KeyDriver(Driver):
 def is_busy(entry: ProcessEntry) -> bool:
     """Returns whether a key has calls that wait or are in flight."""
     calls = entry.calls and entry.calls.gateway.calls
-    return bool(calls and (calls.in_flight or calls.waiting or entry.call_wait))
+    return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_wait))

@@ -81,7 +81,7 @@ class CallScheduler:
     def track(self, job: ServedJob) -> None:
         """Notes what a job's calls are waiting for."""
         for jobs, is_member in (
-            (self._waiting, job.calls.waiting),
+            (self._waiting, job.calls.is_waiting),
             (self._unqueued, job.calls.needs_retry),
             (self._uncommitted, job.awaits_commit),
             (self._stopping, job.is_stopping),

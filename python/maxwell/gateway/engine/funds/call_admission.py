@@ -3,11 +3,13 @@
 A call that does not fit goes out as one of the `trials`, or waits while calls in flight may release
 funds for it, whichever job made them. Only then is its output limit lowered to what is left. A
 budget's calls start in order of arrival; `shared_limits` orders those of different jobs. A call
-that must first wait for a rate limit is handed to `scheduling`, and comes back on its turn.
+that must first wait for a rate limit is handed to `scheduling`, and comes back on its turn. So
+does one that `held_conversations` keeps until other conversations have finished.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -20,6 +22,7 @@ from maxwell.gateway.engine.funds.concurrent_shares import (
     fits,
     scaled_down,
 )
+from maxwell.gateway.engine.funds.held_conversations import HeldConversations
 from maxwell.gateway.engine.funds.shared_limits import Ticket
 from maxwell.gateway.engine.funds.trials import Pool, Trial, Trials, Waste
 from maxwell.gateway.shared.rate_limit_ipc import Clearance
@@ -77,10 +80,11 @@ class _Wait(NamedTuple):
 class _BudgetCalls:
     """The running totals of one budget's calls."""
 
-    __slots__ = ("concurrency", "held", "in_flight", "purse", "waiting", "waste")
+    __slots__ = ("concurrency", "conversations", "held", "in_flight", "purse", "waiting", "waste")
 
-    def __init__(self, purse: Purse) -> None:
+    def __init__(self, purse: Purse, conversations: HeldConversations) -> None:
         self.purse: Final = purse
+        self.conversations: Final = conversations
         self.concurrency: Final = Concurrency()
         self.waste: Final = Waste(), Waste()
         self.held = NOTHING
@@ -97,7 +101,8 @@ class CallAdmission:
 
     Attributes:
         in_flight: the reserved calls, by request ID.
-        waiting: the requests that have no answer yet, oldest first.
+        waiting: the requests that have no answer yet, oldest first, except for `postponed`.
+        postponed: the requests that wait for other conversations to finish.
         needs_retry: whether a call waits outside the queue of a shared limit.
         turns: the calls' places at rate limits, if the owner schedules them.
         approvals: the requests to the job's payer, if that is on another node.
@@ -110,6 +115,8 @@ class CallAdmission:
         self._clock = clock
         self.in_flight: Final[dict[int, InFlightCall]] = {}
         self.waiting: Final[dict[int, Reserve]] = {}
+        self.postponed: Final[dict[int, Reserve]] = {}
+        self._postponing: dict[int, HeldConversations] = {}
         self.needs_retry = False
         self.trials: Final = Trials()
         self.turns: JobCalls | None = None
@@ -124,13 +131,21 @@ class CallAdmission:
         self._root_held = [0, 0]
         """The energy and dollars that calls in flight hold, outside sub-budgets' own limits."""
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether `decide` has requests to answer."""
+        return bool(self.waiting or self.postponed)
+
     def add(self, request: Reserve) -> None:
         """Queues a request, for `decide`."""
         self.waiting[request.id] = request
         if request.purse in self._purses and request.purse not in self._budgets:
-            self._budgets[request.purse] = _BudgetCalls(self._purses[request.purse])
+            funds = partial(self._conversation_funds, request.purse)
+            conversations = HeldConversations(funds, self._clock.monotonic_ns)
+            self._budgets[request.purse] = _BudgetCalls(self._purses[request.purse], conversations)
         if (budget := self._budgets.get(request.purse)) is not None:
             budget.waiting += 1
+            budget.conversations.add(request)
         self._publish_totals()
 
     def resume(self, request: Reserve) -> bool:
@@ -144,7 +159,8 @@ class CallAdmission:
         """Answers the requests that need not wait. `job` is the job's number in the gateway."""
         blocked: set[int] = set()
         self._stalled.clear()
-        self.needs_retry = False
+        self._release_postponed()
+        self.needs_retry = bool(self.postponed)
         now_ns = self._clock.monotonic_ns()
         for request in list(self.waiting.values()):
             ticket = Ticket(self._since_ns.get(request.id, now_ns), job, request.id)
@@ -157,6 +173,12 @@ class CallAdmission:
                 self._give_back(request)
             elif request.purse in blocked:
                 outcome = _Wait()
+            elif purse is not None and not self._budgets[request.purse].conversations.admits(
+                request
+            ):
+                if request.mode == "final":  # Other requests are repeated with a tighter bound.
+                    self._postpone(request, ticket.since_ns)
+                    continue
             elif purse is not None:
                 outcome = self._reserve(request, ticket, now_ns)
                 if isinstance(outcome, _Wait) and outcome.shortage is not None:
@@ -189,6 +211,8 @@ class CallAdmission:
                 self._return_turn(request)
             elif self.turns is not None:
                 self.turns.on_denied(request, now_ns)
+            if amount is None:
+                self._end(request.purse, request.id, is_refused=request.mode == "final")
             self._remove(request)
             self._since_ns.pop(request.id, None)
             delay_ns = now_ns - ticket.since_ns - excused_ns
@@ -200,11 +224,13 @@ class CallAdmission:
             request, clearance = self.turns.overdue.pop(0)
             delay_ns = self._clock.monotonic_ns() - self._since_ns.pop(request.id)
             self._end_approval(request.id)
+            self._end(request.purse, request.id)
             yield Decision(request, None, (None, None), delay_ns, clearance)
 
     def withdraw(self, number: int, *, is_final: bool) -> Decision | None:
         """Ends a request's wait for a rate limit. If `is_final`, denies one that lacks funds."""
-        request, now_ns = self.waiting.get(number), self._clock.monotonic_ns()
+        request = self.waiting.get(number) or self.postponed.get(number)
+        now_ns = self._clock.monotonic_ns()
         if request is None or not is_final or self._owner.holds(request):
             if self.turns is not None:
                 self.turns.withdraw(number, now_ns, request)
@@ -215,7 +241,7 @@ class CallAdmission:
             self.turns.on_denied(request, now_ns)
         if not self.waiting:
             self._stalled.clear()
-            self.needs_retry = False
+            self.needs_retry = bool(self.postponed)
         return Decision(request, None, (None, None), delay_ns, _NO_FUNDS)
 
     def extend(self, number: int, most: Amount, least: Amount) -> Amount | None:
@@ -234,6 +260,7 @@ class CallAdmission:
         call = self.in_flight.pop(number)
         overrun = call.purse.pay(call.funds, record.used)
         self._count(call.number, NOTHING - call.funds.amount, -1)
+        self._end(call.number, number, record)
         self.forget_if_closed(call.number)
         now_ns = self._clock.monotonic_ns()
         self.trials.on_settled(number, record, now_ns)
@@ -264,16 +291,20 @@ class CallAdmission:
         self._publish_totals()
 
     def cancel(self, request: Reserve) -> None:
-        """Forgets a request that is `waiting`."""
-        self._remove(request)
+        """Forgets a request that is `waiting` or `postponed`."""
+        self._end(request.purse, request.id)
+        if self.postponed.pop(request.id, None) is None:
+            self._remove(request)
         self._since_ns.pop(request.id, None)
         self._give_back(request)
 
     def drop_waiting(self) -> None:
         """Forgets the requests that have no answer."""
-        for request in list(self.waiting.values()):
+        for request in [*self.waiting.values(), *self.postponed.values()]:
             self.cancel(request)
         for number in self._since_ns:
+            for purse in self._budgets:
+                self._end(purse, number)
             self._end_approval(number)
         if self.turns is not None:
             self.turns.drop_waiting()
@@ -300,6 +331,50 @@ class CallAdmission:
         assert self.turns is not None
         unsent = replace(request.call, failed=True, is_deferred=request.mode != "final")
         self.turns.on_settled(request.id, unsent, None, self._clock.monotonic_ns())
+
+    # Conversations.
+
+    def _postpone(self, request: Reserve, since_ns: int) -> None:
+        self._remove(request)
+        self._give_back(request)
+        if self.turns is not None:
+            self.turns.on_denied(request, self._clock.monotonic_ns())  # It bids again later.
+        self.postponed[request.id], self._since_ns[request.id] = request, since_ns
+        self._postponing[request.purse] = self._budgets[request.purse].conversations
+        self.needs_retry = True
+
+    def _release_postponed(self) -> None:
+        for number, conversations in list(self._postponing.items()):
+            for request in conversations.release():
+                if self.postponed.pop(request.id, None) is not None:
+                    self.add(request)
+            if not conversations.has_calls:
+                del self._postponing[number]
+
+    def _end(
+        self, purse: int, number: int, call: CallRecord | None = None, *, is_refused: bool = False
+    ) -> None:
+        if (budget := self._budgets.get(purse)) is not None:
+            budget.conversations.end(number, call, is_refused=is_refused)
+
+    def _conversation_funds(self, number: int) -> Funds:
+        """Returns a budget's unspent funds. Jobs split a shared limit by their conversations."""
+        if (purse := self._purses.get(number)) is None:
+            return None, None
+        count = self._budgets[number].conversations.order.open_count
+        shares: list[int | None] = [None, None]
+        for member in self._owner.shared_limits:
+            limit = member.limit
+            is_shared = limit.jobs > 1 and self._draws_on_root(purse, limit.dimension)
+            if is_shared and (room := member.room()) is not None:
+                everyone = max(1, count + member.conversations_elsewhere)
+                share = (room.free + limit.held) * count // everyone + room.private
+                _lower(shares, limit.dimension, max(0, share))
+        for dimension, free in enumerate(available(purse)):
+            own = free if shares[dimension] is None else self._owner.own_room()[dimension]
+            if own is not None:
+                _lower(shares, dimension, max(0, own + self._held_by_job(purse, dimension)))
+        return shares
 
     # Running totals.
 
@@ -334,7 +409,9 @@ class CallAdmission:
     def _publish_totals(self) -> None:
         in_flight = len(self.in_flight) + self._external[1]
         calls = in_flight + len(self.waiting)
+        root = self._budgets.get(0)
         for member in self._owner.shared_limits:
+            member.set_conversations(root.conversations.order.open_count if root else 0)
             member.update(self._root_held[member.limit.dimension], in_flight, calls)
 
     def _draws_on_root(self, purse: Purse, dimension: int) -> bool:

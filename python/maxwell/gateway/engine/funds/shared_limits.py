@@ -58,6 +58,7 @@ class SharedLimit:
         jobs: the number of running jobs to which the limit applies.
         held: the funds that calls in flight will spend or release.
         calls: the number of calls in flight or waiting.
+        conversations: the number of conversations that seem to go on.
         queue: oldest first, with at most one call of each budget.
     """
 
@@ -69,7 +70,7 @@ class SharedLimit:
         self.concurrency: Final = Concurrency()
         self.waste: Final = Waste()
         self.queue: Final[list[Ticket]] = []
-        self.jobs = self.held = self.in_flight = self.calls = 0
+        self.jobs = self.held = self.in_flight = self.calls = self.conversations = 0
         self._on_change = on_change
         self._needs: dict[Ticket, int] = {}
         self._by_need: list[tuple[int, Ticket]] = []
@@ -192,7 +193,7 @@ class LimitMember:
         self.limit: Final = limit
         self.room: Final = room
         self._held_max = held_max
-        self._held = self._in_flight = self._calls = 0
+        self._held = self._in_flight = self._calls = self._conversations = 0
         limit.jobs += 1
         limit.concurrency.expect(1)
 
@@ -205,6 +206,14 @@ class LimitMember:
     def held_elsewhere(self) -> int:
         """The funds that other jobs' calls in flight hold."""
         return self.limit.held - self._held
+
+    @property
+    def conversations_elsewhere(self) -> int:
+        return self.limit.conversations - self._conversations
+
+    def set_conversations(self, count: int) -> None:
+        self.limit.conversations += count - self._conversations
+        self._conversations = count
 
     def update(self, held: int, in_flight: int, calls: int) -> None:
         """Replaces the job's part of each total."""
@@ -221,5 +230,6 @@ class LimitMember:
     def close(self) -> None:
         """Stops counting a job that has exited."""
         assert not self._calls, "BUG: a job left a shared limit before its calls ended"
+        self.set_conversations(0)
         self.limit.jobs -= 1
         self.limit.concurrency.expect(-1)

@@ -1,0 +1,257 @@
+"""Chooses the conversations to pay for when a limit may not cover them all.
+
+Each running conversation claims what it will probably still cost. A call waits if its claim does
+not fit beside the others, and the most advanced conversation goes first. Nothing waits while the
+funds cover a worst-case call of every conversation. Amounts are in any one unit.
+
+No client says that a conversation has ended, so that is inferred from its last reply or from
+silence. Silence also ends every deadlock, and its cause is remembered so that it does not recur.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from heapq import heapify, heappop, heappush
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.engine.funds.conversation_forecast import Forecast
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+ENDED_MAX: Final = 2_048
+"""This many ended conversations are remembered, because they may go on after all."""
+_REACTION_NS: Final = NS_PER_S
+"""The time in which a program reacts to a reply, by scoring a sample or starting a sub-agent."""
+_PROMPT_NS: Final = NS_PER_S // 20
+_CHILD_NS_MAX: Final = 600 * NS_PER_S
+_LOCK_STEP_NS: Final = 3_600 * NS_PER_S
+
+
+@dataclass(slots=True, eq=False)
+class _Conversation:
+    number: int
+    began_ns: int
+    is_first_wave: bool
+    may_be_child: bool
+    steps: int = 0
+    spent: int = 0
+    last_cost: int = 0
+    least: int = 0
+    claim: int = 0
+    calls: int = 0
+    idle_since_ns: int = 0
+    tools: tuple[str, ...] | None = None
+    """The tools of its last reply, until the next call."""
+    is_admitted: bool = False
+    is_looping: bool = False
+
+
+class FinishingOrder:
+    """The conversations of one budget. Each `on_call` must be followed by an `on_call_ended`."""
+
+    def __init__(self, clock: Callable[[], int]) -> None:
+        self._clock = clock
+        self._forecast = Forecast()
+        self._open: dict[int, _Conversation] = {}
+        self._idle = OrderedDict[int, _Conversation]()
+        self._ended = OrderedDict[int, _Conversation]()
+        self._held: dict[int, tuple[int, int]] = {}
+        self._busy_children: set[int] = set()
+        self._has_parents = False
+        """Whether a conversation has paused for just as long as another one lasted."""
+        self._finished_began_ns = 0
+        self._heap: list[tuple[int, int]] = []
+        self._claimed = self._first_wave = self._stalled_ns = 0
+        self._busy_max = self._connections = 0
+        """The most conversations that had calls at once, and the client's limit if it has one."""
+        self._steps_max = self._drained_step = self._drained_ns = 0
+        """The step that the last of the held conversations was released for, and when."""
+        self._stalls = 0
+        """How often in a row the admitted conversations fell silent while others were held."""
+        self._replied_ns = self._child_ns = self._finished_ns = self._lock_step_until_ns = 0
+
+    @property
+    def open_count(self) -> int:
+        """The number of conversations that seem to go on."""
+        return len(self._open)
+
+    def on_call(self, number: int, *, is_looping: bool = False) -> None:
+        """Records that a conversation asks for funds."""
+        now_ns = self._clock()
+        one = self._open.get(number) or self._ended.pop(number, None)
+        if one is None:
+            parent = next(reversed(self._idle.values()), None)
+            after_ns = max(now_ns - _REACTION_NS, self._finished_ns)
+            is_child = bool(parent and parent.tools and parent.idle_since_ns > after_ns)
+            one = _Conversation(number, now_ns, not self._forecast.continued, is_child)
+        elif one.tools is not None:
+            self._on_continued(one, one.tools, now_ns)
+        self._open[number] = one
+        self._idle.pop(number, None)
+        one.calls, one.is_looping = one.calls + 1, is_looping
+        self._busy_max = max(self._busy_max, len(self._open) - len(self._idle))
+        self._end_silent(now_ns)
+
+    def admits(self, number: int, funds: int | None, least: int, worst: int) -> bool:
+        """Returns whether a call may go on. `funds` includes the reservations in flight."""
+        one = self._open[number]
+        if one.is_admitted or number in self._held:
+            return one.is_admitted
+        one.least = least
+        self._set_claim(one, 0)
+        if funds is not None and not self._is_exempt(one, funds, worst):
+            first = self._first()
+            if (first and self._rank(first) < self._rank(one)) or not self._fits(one, funds):
+                return False
+        self._set_claim(one, self._need(one))
+        if self._is_child(one):
+            self._busy_children.add(number)
+        one.is_admitted = one.steps > 0  # A first call is judged again while it waits for funds.
+        return True
+
+    def hold(self, number: int) -> None:
+        """Queues a conversation that was not admitted, for `release`."""
+        if len(self._heap) > 2 * len(self._held):
+            self._heap = list(self._held.values())
+            heapify(self._heap)
+        self._held[number] = self._rank(self._open[number])
+        heappush(self._heap, self._held[number])
+
+    def release(self, funds: int | None) -> Iterator[int]:
+        """Admits and yields the held conversations that may go on now."""
+        self._end_silent(self._clock())
+        while one := self._first():
+            is_blocking = self._stalls > 1 or (
+                self._connections == self._busy_max and 2 * len(self._held) > self._connections
+            )
+            if not (funds is None or is_blocking or self._fits(one, funds)):
+                return
+            del self._held[one.number]
+            if not self._held:
+                self._drained_step, self._drained_ns = one.steps + 1, self._clock()
+            one.is_admitted = True
+            self._set_claim(one, self._need(one))
+            yield one.number
+
+    def on_reply(self, number: int, cost: int, tools: tuple[str, ...]) -> None:
+        """Records a reply that the client gets, before `on_call_ended`."""
+        one, self._replied_ns = self._open[number], self._clock()
+        one.steps, one.spent, one.last_cost = one.steps + 1, one.spent + cost, cost
+        one.tools, one.is_admitted = tools, False
+        self._steps_max = max(self._steps_max, one.steps)
+        self._forecast.on_reply(one.steps, cost)
+        if one.steps == 1:
+            self._set_claim(one, self._need(one) + cost)
+        self._set_claim(one, 0 if number in self._held else max(1, cost, one.claim - cost))
+
+    def on_call_ended(self, number: int, *, is_refused: bool = False) -> None:
+        """Records that a request for funds was denied or withdrawn, or that its call is over."""
+        one = self._open[number]
+        one.calls -= 1
+        if one.calls:
+            return
+        self._held.pop(number, None)
+        one.idle_since_ns = self._clock()
+        if number in self._busy_children:
+            self._busy_children.remove(number)
+            self._child_ns = one.idle_since_ns
+        if is_refused:
+            self._end(one)
+        elif one.tools is not None and self._forecast.is_last(one.tools):
+            if one.steps == 1 or self._is_child(one):
+                self._forecast.on_side_work(
+                    0 if one.is_first_wave and one.steps == 1 else one.spent
+                )
+            elif one.is_first_wave or not one.may_be_child:
+                self._forecast.on_finished(number, one.steps, one.spent)
+            self._finished_began_ns = one.began_ns
+            self._finished_ns, self._stalls = one.idle_since_ns, 0
+            self._end(one)
+        else:
+            self._idle[number] = one
+
+    def _on_continued(self, one: _Conversation, tools: tuple[str, ...], now_ns: int) -> None:
+        """Learns what a conversation has waited for since its last reply."""
+        was_open = one.number in self._open
+        self._first_wave = self._first_wave or len(self._open)
+        is_level = self._drained_step == one.steps >= self._steps_max - 1
+        if is_level and not was_open and self._finished_ns < one.idle_since_ns < self._drained_ns:
+            self._lock_step_until_ns = now_ns + _LOCK_STEP_NS  # It waited for all others.
+        if 0 <= self._finished_began_ns - one.idle_since_ns < _REACTION_NS:
+            self._has_parents |= now_ns - self._finished_ns < _REACTION_NS
+        is_own_pause = was_open or now_ns - self._replied_ns > _PROMPT_NS
+        pause_ns = now_ns - one.idle_since_ns if is_own_pause else 0
+        self._forecast.on_continued(one.number, one.steps, tools, pause_ns)
+        one.tools, self._stalls = None, 0
+
+    def _is_exempt(self, one: _Conversation, funds: int, worst: int) -> bool:
+        if not self._forecast.continued or self._clock() < self._lock_step_until_ns:
+            return True
+        # Some of the open conversations may have ended unnoticed.
+        concurrent = min(len(self._open), max(self._busy_max, self._first_wave))
+        if not self._held and funds >= concurrent * worst:
+            return True
+        if self._busy_max == 1:
+            return True  # The program makes one call at a time, so a wait would stop it.
+        # A later first call may be a grader's, without which a finished sample is lost.
+        is_single = not (one.steps or (one.is_first_wave and self._forecast.do_most_continue))
+        return one.least <= funds and (is_single or self._is_child(one))
+
+    def _is_child(self, one: _Conversation) -> bool:
+        """Returns whether another conversation has waited for a tool since this one began."""
+        parent = next(iter(self._idle.values()), None) if one.may_be_child else None
+        return bool(parent and parent.idle_since_ns <= one.began_ns and not self._is_runaway(one))
+
+    def _is_runaway(self, one: _Conversation) -> bool:
+        return one.is_looping or self._forecast.is_overlong(one.steps)
+
+    def _fits(self, one: _Conversation, funds: int) -> bool:
+        if self._claimed + self._need(one) + one.least <= funds:
+            return True
+        # This one may be refused, and some programs then drop the samples that are not scored yet.
+        return not self._claimed and self._clock() >= self._finished_ns + _REACTION_NS
+
+    def _need(self, one: _Conversation) -> int:
+        if self._is_child(one):
+            return max(1, one.last_cost)  # Its parent claims the rest.
+        return self._forecast.rest(one.steps, one.spent, one.last_cost)
+
+    def _rank(self, one: _Conversation) -> tuple[int, int]:
+        return one.steps if self._is_runaway(one) else -one.steps, one.number
+
+    def _first(self) -> _Conversation | None:
+        while self._heap and self._held.get(self._heap[0][1]) != self._heap[0]:
+            heappop(self._heap)
+        return self._open[self._heap[0][1]] if self._heap else None
+
+    def _set_claim(self, one: _Conversation, claim: int) -> None:
+        self._claimed += claim - one.claim
+        one.claim = claim
+
+    def _end_silent(self, now_ns: int) -> None:
+        while one := next(iter(self._idle.values()), None):
+            since_ns = one.idle_since_ns
+            if self._has_parents and now_ns - since_ns < _CHILD_NS_MAX:
+                since_ns = now_ns if self._busy_children else max(since_ns, self._child_ns)
+            is_due = now_ns - since_ns > self._forecast.patience_ns
+            if not is_due and len(self._idle) <= ENDED_MAX:
+                return
+            del self._idle[one.number]
+            if one.tools is not None and self._forecast.on_silence(one.tools) and one.steps > 1:
+                self._forecast.on_finished(one.number, one.steps, one.spent)
+            is_stalled = 0 < len(self._held) == len(self._open) - len(self._idle) - 1
+            if is_stalled and one.idle_since_ns >= self._stalled_ns:
+                self._stalls, self._stalled_ns = self._stalls + 1, now_ns
+            if len(self._held) == self._busy_max:
+                self._connections = self._busy_max  # Held calls seem to occupy all of them.
+            self._end(one)
+
+    def _end(self, one: _Conversation) -> None:
+        self._set_claim(one, 0)
+        one.is_admitted = False
+        self._ended[one.number] = self._open.pop(one.number)
+        if len(self._ended) > ENDED_MAX:
+            self._ended.popitem(last=False)
