@@ -4,6 +4,7 @@ import json
 import re
 import signal
 import subprocess
+from itertools import groupby
 
 import pytest
 
@@ -333,3 +334,13 @@ def test_limit_of_a_queued_job_is_not_raised(private_mode):
     done = cli("fund", run.name, "--spend-max", "2USD", "--node", mode.home.state)
     assert f"job {run.name!r} is not running" in done.err
     mode.home.request("kill", run.name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", [{"on_loop": "refuse"}, {"conversation_spend_max": "0.05USD"}])
+def test_only_one_conversation_is_refused(mode, mode_name, limit):
+    plan = [*map(ignore_refusal, looping_calls()), one_cent_call()]
+    pause = "pause" if mode_name in DAEMON_MODES else None
+    result = mode.run(Job(plan, spend_max="1USD", on_spend_max=pause, **limit)).verify("finished")
+    assert [status for status, _ in groupby(result.statuses)] == [200, 400, 200]
+    assert result.warnings.count("refused: conversation 1 ") == 1

@@ -53,17 +53,26 @@ class Server(ThreadingHTTPServer):
 
 
 @pytest.mark.parametrize("limit", ["--on-loop=refuse", "--conversation-spend-max=0.015USD"])
-@pytest.mark.parametrize("agent", ["inspect_samples", "litellm_samples"])
-def test_the_other_samples_are_scored(harness_project, agent, limit):
+@pytest.mark.parametrize(
+    ("agent", "model"),
+    [
+        ("inspect", "openai/gpt-4o"),
+        ("inspect", "anthropic/claude-sonnet-4-5"),
+        ("litellm", "openai/gpt-4o"),
+    ],
+)
+def test_the_other_samples_are_scored(harness_project, agent, model, limit):
     with Server(("127.0.0.1", 0), Model) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
         environ = {
             "OPENAI_API_KEY": "fake",
             "OPENAI_BASE_URL": f"{url}/v1",
-            "MODEL": "openai/gpt-4o",
+            "ANTHROPIC_API_KEY": "fake",
+            "ANTHROPIC_BASE_URL": url,
+            "MODEL": model,
         }
-        run = harness_project.run_agent(agent, environ, limit)
+        run = harness_project.run_agent(f"{agent}_samples", environ, limit)
         server.shutdown()
     assert (run.code, run.stdout.split()[-2:]) == (0, ["19", "correct"]), run.stderr
     assert run.billed("refused") == 1

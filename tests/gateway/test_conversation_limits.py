@@ -2,16 +2,27 @@
 
 from __future__ import annotations
 
+import json
+import os
 import pickle
 import random
+import resource
+import signal
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 
 import pytest
 
 from maxwell.gateway.shared import conversation_state
+from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.loops.steps import latest_step
+from support.program import await_true
+from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
 
+from . import session as sessions
+from .conftest import SoleGateway
 from .session import session
 from .test_loops import (
     FORMATS,
@@ -140,3 +151,79 @@ def test_a_name_joins_parallel_calls_and_embeddings():
         assert "at most 128" in opened.call("chat").text
     assert {(r.conversation, r.conversation_name) for r in opened.records()} == {(1, "a"), (2, "b")}
     assert HEADER.lower() not in {h.lower() for r in opened.provider.requests for h in r.headers}
+
+
+@pytest.mark.extended
+def test_spending_refusals_and_numbers_outlive_a_worker(monkeypatch):
+    monkeypatch.setattr(sessions, "ThreadGateway", SoleGateway)
+    refused, active = OPENING[1:], [{"role": "user", "content": "Another task."}]
+    limit = {"conversation_spend_max_microusd": LIMIT_MICROUSD}
+    with session(gateway=limit, output_tokens=700) as opened:
+        error = talk(opened, refused).text
+        opened.call("chat", messages=active)
+        opened.http.headers[HEADER] = "a"
+        opened.call("chat")
+        await_true("the calls are settled", lambda: not opened.run.gateway.in_flight)
+        workers = opened.run.gateway.process.workers
+        os.kill(opened.run.gateway.process.pid, signal.SIGKILL)
+        await_true("the worker has exited", lambda: not workers.serving)
+        opened.http = opened.run.http()
+        assert opened.call("chat", messages=refused).text == error
+        talk(opened, active + chat("c", *alternating(0)))
+        opened.call("chat", "A new task.")
+        opened.http.headers[HEADER] = "a"
+        talk(opened, OPENING[1:])
+    spent = Counter()
+    for record in opened.records():
+        spent[record.conversation] += record.used.cost_microusd
+    assert spent.keys() == {1, 2, 3, 4}
+    assert all(20_000 < spent[number] <= LIMIT_MICROUSD for number in (1, 2, 3))
+
+
+@pytest.mark.parametrize("api", ["chat", "responses", "messages", "gemini", "ollama"])
+def test_streamed_texts_that_differ_only_at_their_end_separate_rollouts(api, monkeypatch):
+    key = {"responses": "input", "gemini": "contents"}.get(api, "messages")
+
+    def message(role, text):
+        if api == "gemini":
+            return {"role": role.replace("assistant", "model"), "parts": [{"text": text}]}
+        return {"role": role, "content": text}
+
+    opening, texts = message("user", "Go on."), [f'I say "é"\nand then {n}' for n in range(3)]
+    with session(None) as opened:
+        for text in texts:
+            for module in (anthropic_api, gemini_api, ollama_api, openai_api):
+                monkeypatch.setattr(module, "ANSWER", text)
+                monkeypatch.setattr(module, "PIECES", list(text))
+            opened.call(api, maximum=50, stream=True, **{key: [opening]})
+        for index in (1, 0, 2):
+            history = [opening, message("assistant", texts[index]), opening]
+            opened.call(api, maximum=50, **{key: history})
+    assert [record.conversation for record in opened.records()] == [1, 2, 3, 2, 1, 3]
+
+
+def test_a_converse_stream_has_the_digest_of_its_message():
+    reply, history = Reply(), converse("c", "read", {"path": 1}, "ok")
+    history[0]["content"].insert(0, {"text": "One moment."})
+    reply.read({"contentBlockStart": {"start": {"toolUse": {"toolUseId": "c", "name": "read"}}}})
+    for text, arguments in (("One ", '{"pa'), ("moment.", 'th": 1}')):
+        for delta in ({"text": text}, {"toolUse": {"input": arguments}}):
+            reply.read({"contentBlockDelta": {"delta": delta}})
+    assert reply.digest.marks() == latest_step("chat", {"messages": history}).marks
+
+
+@pytest.mark.slow
+def test_a_thousand_conversations_can_connect_before_any_sends():
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 10_000:
+        pytest.skip("requires a higher limit on open files")
+    body = json.dumps({"model": "gpt-4o", "messages": OPENING})
+    with session(None) as opened, ExitStack() as stack:
+        gateway = opened.run.gateway
+        clients = [HTTPConnection("127.0.0.1", gateway.port) for _ in range(1_000)]
+        for client in clients:
+            stack.enter_context(closing(client)).connect()
+        for client in reversed(clients):
+            client.request("POST", "/openai/v1/chat/completions", body, {"api-key": gateway.key})
+            with client.getresponse() as response:
+                assert response.status == 200
+    assert len({record.conversation for record in opened.records()}) == 1_000

@@ -257,6 +257,7 @@ async def read_stream(name, chunks):
         api.read_usage(parsed, state.response),
         (state.finished, state.complete, state.failed, bool(state.unreported_bytes)),
         (state.reply.tools, output.tokens(), output.searches(), state.has_content),
+        state.reply.digest,
     )
 
 

@@ -42,7 +42,7 @@ def cut_notice(jobs: Sequence[Process | ProcessRecord], *, is_fleet: bool = Fals
     cut = [(job, bill) for job in jobs if (bill := total(job.models)).truncated]
     if not cut:
         return ""
-    advice = "more energy, or a higher limit on the batch, grant or account that pays"
+    advice = "more energy, or a higher limit on the conversation, batch, grant or account that pays"
     own = [
         (job.spend_max_microusd or 0, bill)
         for job, bill in cut
