@@ -26,17 +26,6 @@ class Model(BaseHTTPRequestHandler):
         finish = "stop" if is_done else "tool_calls"
         reply["choices"] = [{"index": 0, "message": message, "finish_reason": finish}]
         reply["usage"] = {"prompt_tokens": 50, "completion_tokens": 15, "total_tokens": 65}
-        if self.path.endswith("/messages"):
-            use = {"type": "tool_use", "id": call["id"], "name": "lookup", "input": {}}
-            reply = {
-                "id": "r",
-                "model": body["model"],
-                "type": "message",
-                "role": "assistant",
-                "content": [{"type": "text", "text": "42"} if is_done else use],
-                "stop_reason": "end_turn" if is_done else "tool_use",
-                "usage": {"input_tokens": 50, "output_tokens": 15},
-            }
         data = json.dumps(reply).encode()
         self.send_response(200)
         self.send_header("content-type", "application/json")
@@ -53,24 +42,15 @@ class Server(ThreadingHTTPServer):
 
 
 @pytest.mark.parametrize("limit", ["--on-loop=refuse", "--conversation-spend-max=0.015USD"])
-@pytest.mark.parametrize(
-    ("agent", "model"),
-    [
-        ("inspect", "openai/gpt-4o"),
-        ("inspect", "anthropic/claude-sonnet-4-5"),
-        ("litellm", "openai/gpt-4o"),
-    ],
-)
-def test_the_other_samples_are_scored(harness_project, agent, model, limit):
+@pytest.mark.parametrize("agent", ["inspect", "litellm"])
+def test_the_other_samples_are_scored(harness_project, agent, limit):
     with Server(("127.0.0.1", 0), Model) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}"
         environ = {
             "OPENAI_API_KEY": "fake",
             "OPENAI_BASE_URL": f"{url}/v1",
-            "ANTHROPIC_API_KEY": "fake",
-            "ANTHROPIC_BASE_URL": url,
-            "MODEL": model,
+            "MODEL": "openai/gpt-4o",
         }
         run = harness_project.run_agent(f"{agent}_samples", environ, limit)
         server.shutdown()

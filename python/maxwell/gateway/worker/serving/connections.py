@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 JOB_CONNECTIONS_MAX: Final = 1_024
 """The official SDKs open at most 1,000 connections."""
-ANONYMOUS_CONNECTIONS_MAX: Final = 512
+ANONYMOUS_CONNECTIONS_MAX: Final = JOB_CONNECTIONS_MAX
 """TCP connections that have not sent a valid key. A new one replaces the oldest."""
 _DESCRIPTORS_DIVISOR: Final = 8
 """A call uses up to three descriptors, so one job cannot take half of the process's limit."""
