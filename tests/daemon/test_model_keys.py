@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import ssl
+import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ import httpx
 import pytest
 
 import maxwell
+from cluster.nodes import cluster
 from gateway.provider import OPENAI_KEY, serving
 from maxwell.api.models import NewGrant
 from maxwell.audit.run import audit_folder
@@ -26,7 +28,7 @@ from maxwell.grants.token import Terms, narrow
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 from receipts.reference_auditor import verify_records
 from support.node_process import NodeProcess
-from support.program import HANG_S, await_true, environment
+from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = [pytest.mark.native, pytest.mark.extended]
 
@@ -177,6 +179,18 @@ def test_a_narrowed_token_keeps_its_limit(node, http):
     assert http.post(**target(node.owner.grant_env(token)), json=chat()).status_code == 200
 
 
+def test_a_key_carries_a_limit_for_each_conversation(node, http):
+    env = node.owner.grant_env(node.grant(), conversation_spend_max="0.002 USD", on_loop="refuse")
+    body, statuses = chat(), []
+    for turn in range(7):
+        statuses.append((response := http.post(**target(env), json=body)).status_code)
+        if response.is_success:
+            reply = response.json()["choices"][0]["message"]
+            body["messages"] += [reply, {"role": "user", "content": f"part {turn}"}]
+    assert (statuses[0], statuses[-1]) == (200, 402)
+    assert http.post(**target(env), json=chat("another")).status_code == 200
+
+
 def test_revocation_ends_open_calls_and_connections(node, http, provider):
     env = node.owner.grant_env(token := node.grant())
     with held_call(provider, http, env) as call:
@@ -226,6 +240,43 @@ def test_the_key_its_bill_and_its_calls_survive_restarts(node, http, provider):
         assert len(costs) == 4
         spent = holder.grants()[0].spent_microusd
         assert sum(costs) == spent == node.status(env).models[0].cost_microusd
+
+
+@pytest.mark.slow
+def test_an_idle_or_expired_key_leaves_the_node(tmp_path, http, provider):
+    node = Node(tmp_path / "node", "--port", 0, environ=environment(provider.environ))
+    patch = "import maxwell.engine.drivers.model_calls.key_driver as d; d.IDLE_NS = 8 * 10**9\n"
+    node._program = [sys.executable, "-c", patch + CODE]
+    node.up()
+    try:
+        env, brief = (node.owner.grant_env(node.grant(expires=text)) for text in ("1 h", "8 s"))
+        for calls in (1, 2):
+            assert http.post(**target(env), json=chat()).status_code == 200
+            await_true("it has closed", lambda: not node.owner.processes())
+            assert (node.status(env).models[0].calls, node.status(env).paid_credits) == (calls, 0)
+        assert "expired" in http.post(**target(brief), json=chat()).json()["error"]["message"]
+        node.down()
+        node._environ |= env.variables
+        node.up()
+        assert "one of its own keys" in http.post(**target(env), json=chat()).text
+    finally:
+        node.down()
+
+
+@pytest.mark.slow
+def test_a_cluster_serves_a_key_on_its_home_node(tmp_path, http, provider):
+    prefix = ("env", *(f"{name}={value}" for name, value in provider.environ.items()))
+    with cluster(tmp_path, "a", "b", inside={"a": prefix, "b": prefix}) as (a, b):
+        for home, other in ((a, b), (b, a)):
+            token = home.client.make_grant(NewGrant(spend_max="1 USD")).token
+            env = home.client.grant_env(token)
+            assert http.post(**target(env), json=chat()).status_code == 200
+            with maxwell.connect_sync(other.state, grant=token) as holder:
+                assert len(list(holder.process(env.name).calls())) == 1
+                with pytest.raises(ConfigError, match=f"must go to node '{home.name}'"):
+                    holder.grant_env(token)
+            other.client.revoke_grant(token)
+            assert http.post(**target(env), json=chat()).status_code == 401
 
 
 def concurrently(work, envs):
