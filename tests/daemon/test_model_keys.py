@@ -187,7 +187,8 @@ def test_a_key_carries_a_limit_for_each_conversation(node, http):
         if response.is_success:
             reply = response.json()["choices"][0]["message"]
             body["messages"] += [reply, {"role": "user", "content": f"part {turn}"}]
-    assert (statuses[0], statuses[-1]) == (200, 402)
+    assert (statuses[0], statuses[-1]) == (200, 400)
+    assert "0.002 USD" in response.text
     assert http.post(**target(env), json=chat("another")).status_code == 200
 
 
@@ -202,6 +203,7 @@ def test_revocation_ends_open_calls_and_connections(node, http, provider):
     assert "revoked" in error["message"]
     await_true("the key has ended", lambda: node.status(env).cause == "grant_ended")
     assert node.status(env).models[0].cost_microusd == CALL_MICROUSD
+    assert "not in use: its grant was revoked" in node.owner.process(env.name).why()
 
 
 def test_a_waiting_call_gets_signs_of_life_and_ends_with_its_client(node, http, provider):
@@ -227,8 +229,8 @@ def test_the_key_its_bill_and_its_calls_survive_restarts(node, http, provider):
     with held_call(provider, http, env):
         node.down(signal.SIGKILL)
     node.up()
-    assert node.owner.processes() == []
     with held_call(provider, http, env) as call:
+        assert len(node.owner.processes()) == 1
         node.process.terminate()
     assert call.result().status_code == 200
     assert node.process.wait(HANG_S) == node.down() == 0

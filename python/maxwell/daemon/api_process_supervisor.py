@@ -22,6 +22,7 @@ import msgspec
 from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
 from maxwell.api.state_dir import CLUSTER_VARIABLE, E2B_ENV_FILE, TOKEN_VARIABLE, ConnectionInfo
 from maxwell.daemon.http.bind_address import BACKLOG
+from maxwell.daemon.http.key_port import KeyPort
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
@@ -110,9 +111,16 @@ class ApiProcess:
     def _start(self, child_end: socket.socket) -> None:
         self._started_s = self._progressed_s = self._clock.monotonic_s()
         listeners = self._listeners
+        keys = KeyPort(self._state.path).bound  # Calls must not be refused once the node is ready.
         listening = [
             listener
-            for listener in (self._socket, listeners.loopback, listeners.remote, listeners.e2b)
+            for listener in (
+                self._socket,
+                listeners.loopback,
+                listeners.remote,
+                listeners.e2b,
+                keys,
+            )
             if listener is not None
         ]
         config = {
@@ -121,6 +129,7 @@ class ApiProcess:
             "tcp": None if listeners.loopback is None else listeners.loopback.fileno(),
             "outside": listeners.remote_config,
             "e2b": listeners.e2b_config,
+            "keys": keys and keys.fileno(),
             "logs": str(self._state.logs),
             "token": str(self._state.path / TOKEN_FILE),
         }
@@ -145,6 +154,8 @@ class ApiProcess:
             process_group=0,
         )
         child_end.close()
+        if keys is not None:
+            keys.close()
 
     def announce_ready(self) -> str | None:
         """Publishes the connection file and returns the web UI's URL, including the token."""

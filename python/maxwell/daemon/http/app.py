@@ -90,6 +90,8 @@ class ApiProcessConfig(msgspec.Struct, frozen=True):
     token: str = ""
     """Path of the reloadable token file. `MAXWELL_TOKEN` holds the initial token."""
     e2b: E2bListenerConfig | None = None
+    keys: int | None = None
+    """File descriptor of the listener for model keys."""
 
 
 class App:
@@ -307,7 +309,7 @@ async def serve(
     )
     api = NodeApi(engine, Path(setup.logs), join_cluster)
     owners = socket.socket(fileno=setup.socket)
-    key_port = KeyPort(Path(setup.logs).parent)
+    key_port = KeyPort(Path(setup.logs).parent, setup.keys)
     keys = api.model_keys(token, key_port)
     for_owners = keys.issuing(api.app(owner_only=True))
     for_others = keys.issuing(api.app(owner_only=False))

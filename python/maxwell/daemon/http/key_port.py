@@ -23,11 +23,11 @@ _RETRY_S: Final = 0.2
 
 
 class KeyPort:
-    """Binds the port that a state directory records."""
+    """Binds the port that a state directory records, unless the descriptor `inherited` has it."""
 
-    def __init__(self, state: Path) -> None:
+    def __init__(self, state: Path, inherited: int | None = None) -> None:
         self._path = state / PORT_FILE
-        self._listener: socket.socket | None = None
+        self.bound = None if inherited is None else socket.socket(fileno=inherited)
         self._opened = asyncio.Event()
         self._port = 0
         with suppress(OSError, ValueError):
@@ -61,7 +61,7 @@ class KeyPort:
         return self._port
 
     def _bind(self, port: int) -> socket.socket | None:
-        if self._listener is None:
+        if self.bound is None:
             with suppress(OSError, OverflowError):
-                self._listener = socket.create_server(("127.0.0.1", port), backlog=BACKLOG)
-        return self._listener
+                self.bound = socket.create_server(("127.0.0.1", port), backlog=BACKLOG)
+        return self.bound

@@ -94,6 +94,9 @@ class OfflineGuard:
                 entry.warnings.append(PAUSED_WARNING)
         self._paused = paused
 
+    def is_paused(self, number: int) -> bool:
+        return number in self._paused
+
     def _over_share(self, offline: Collection[str]) -> dict[int, ProcessEntry]:
         ledger = self._ledger
         running = [e for e in self._engine.processes.current.values() if ledger.is_leased(e.pid)]

@@ -121,6 +121,10 @@ class LedgerService:
                     hint="try again in a few seconds",
                 )
 
+    def is_paused(self, number: int) -> bool:
+        """Returns whether a process may spend nothing until the node reaches the cluster."""
+        return self._guard.is_paused(number)
+
     def join(self) -> None:
         """Starts to limit spending while offline. A node outside a cluster has no such limit."""
         self._is_member = True

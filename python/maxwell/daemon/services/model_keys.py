@@ -72,7 +72,7 @@ class ModelKeys:
             raise NodeError(f"the node's gateway is unavailable: {why}")
         if entry.is_stopping:
             raise NodeError("the key was stopped, and its last calls are being billed")
-        if PAUSED_WARNING in entry.warnings:
+        if self._ledgers.is_paused(entry.number):
             raise NodeError(f"the key is {PAUSED_WARNING}")
         self._driver.used_ns[entry] = self._engine.clock.elapsed_ns
         return KeyAccess(name, entry.calls.gateway.port, entry.calls.gateway.key)

@@ -18,6 +18,7 @@ from maxwell.api.abridged_text import (
 from maxwell.api.models import Process, PublishedPort, Sandbox
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
+from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import active_label
 from maxwell.records.run_metrics import ProcessRecord
@@ -174,6 +175,7 @@ def explain_process(
     from rich.console import Console
 
     from maxwell.observe.exit_explanation import explain_record
+    from maxwell.observe.explain_linux_process import describe_model_calls
     from maxwell.observe.explain_text import explanation_view
 
     reasons = "".join(f"  {reason}\n" for reason in process.bid_reasons)
@@ -181,6 +183,9 @@ def explain_process(
     if not isinstance(process, ExitedProcess):
         previous = "" if before is None else _previous_attempt_text(before, process)
         return _active_text(process) + previous + bids
+    if (record := process.total).module_digest == NO_WORKLOAD.digest:
+        title = f"{record.name} is a grant's key that is not in use: {record.reason}"
+        return "\n".join([title, *describe_model_calls(record), ""])
     explanation = explain_record(process.total, process.history)
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:

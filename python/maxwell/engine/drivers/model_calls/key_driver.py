@@ -30,8 +30,9 @@ if TYPE_CHECKING:
 
 IDLE_NS: Final = 3_600 * NS_PER_S
 """How long an unused key's conversations are remembered."""
-IDLE: Final = ExitStatus("finished", "exited", "the key is idle; its next call continues it", 0)
-NO_WORKLOAD: Final = PreparedWorkload(Path(), f"sha256:{sha256().hexdigest()}", Path(), NO_MODULE)
+IDLE: Final = ExitStatus("finished", "exited", "idle until its next call", 0)
+_DIGEST: Final = f"sha256:{sha256(b'maxwell model key').hexdigest()}"
+NO_WORKLOAD: Final = PreparedWorkload(Path(), _DIGEST, Path(), NO_MODULE)
 
 
 class KeyDriver(Driver):
@@ -104,5 +105,5 @@ class KeyDriver(Driver):
 
 def is_busy(entry: ProcessEntry) -> bool:
     """Returns whether a key has calls that wait or are in flight."""
-    calls = entry.calls and entry.calls.gateway.calls
+    calls = None if entry.calls is None else entry.calls.gateway.calls
     return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_wait))
