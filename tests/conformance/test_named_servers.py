@@ -3,8 +3,10 @@
 import pytest
 
 from conformance import also_in_vm, only
+from conformance.deployment import deploy
 from conformance.job import Job
 from conformance.steps import INSPECT, LOAD_DOTENV, chat
+from conformance.test_any_program import ask
 from executor.sandbox import skip_without_sandbox
 from support.model_server import MODEL, model_server
 from support.provider import KEYS
@@ -64,3 +66,12 @@ def test_own_list_adds_to_that_of_the_node(private_mode, lab):
     job = Job([INSPECT, chat(service="lab")], environ=own, confine=True, spend_max="1USD")
     result = private_mode(environ=NAMED | lab).run(job).verify("finished")
     assert KEY not in str(result.run.events("inspect"))
+
+
+def test_grant_key_reaches_the_server_of_the_node(lab, provider, tmp_path):
+    with deploy("node", tmp_path, environ=NAMED | lab) as nodes:
+        token = nodes.home.request("grant", "new", "--spend-max", "1USD").strip()
+        lines = nodes.home.request("grant", "env", token).replace("LAB_", "OPENAI_")
+        assert ask(environ=dict(line.split("=", 1) for line in lines.splitlines())) == 200
+    assert KEY not in lines
+    assert len(provider.invoice.lines) == 1

@@ -189,7 +189,8 @@ class JobServer:
             response = await self._transformers.describe(request, route)
             if response is not None:
                 return response
-        if route.path.endswith("/responses") and request.headers.get("Upgrade") == "websocket":
+        # Only a WebSocket handshake uses GET here. A node's relay removes its `Upgrade` header.
+        if request.method == "GET" and route.path.endswith("/responses"):
             raise Refusal("upgrade", "Maxwell's gateway does not serve WebSockets; use HTTP")
         if route.is_free:
             return await forward_free(

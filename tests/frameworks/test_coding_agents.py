@@ -1,0 +1,132 @@
+"""The guide's recipes for Codex and Claude Code work as printed, with their default models."""
+
+import json
+import re
+import sys
+
+import pytest
+
+from conformance.deployment import AMPLE_SUPPLY, deploy
+from conformance.test_any_program import remote_url
+from frameworks.project import Run
+from frameworks.test_readme_command import assert_served_and_billed
+from maxwell.gateway.engine.bypass.codex_command import RECIPE
+from support.guests import REPOSITORY
+from support.provider import ANSWER, MODELS, Behavior
+from support.provider.billing import Model
+from support.provider.request import Request
+
+pytestmark = pytest.mark.slow
+
+NOTE = "The river is the Nile."
+TOOL_CALLS = {
+    "openai": ("exec", 'text(await tools.exec_command({cmd: "cat note.txt"}))'),
+    "anthropic": ("Bash", {"command": "cat note.txt"}),
+}
+each_agent = pytest.mark.parametrize("agent", ["codex", "claude"])
+
+
+def recipe(agent):
+    guide = (REPOSITORY / "docs/guides/agents.md").read_text().replace("\\\n", "")
+    (command,) = re.findall(rf"^maxwell run .* {agent} .*", guide, re.MULTILINE)
+    return command
+
+
+@pytest.fixture
+def project(harness_project, installation, provider, monkeypatch):
+    """A repository with both agents and Maxwell on its PATH."""
+    monkeypatch.setitem(MODELS, "gpt-6.2-sol", Model(128_000, {"default": "2 0.1 10"}))
+    monkeypatch.setitem(MODELS, "claude-opus-5-6", Model(128_000, {"default": "4 0.2 20"}))
+    (packages,) = installation.glob("harnesses/lib/*/site-packages")
+    home = harness_project.home
+    (home / "maxwell").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m maxwell "$@"\n')
+    (home / "maxwell").chmod(0o755)
+    paths = home, packages / "codex_cli_bin/bin", packages / "claude_agent_sdk/_bundled"
+    harness_project.environ["PATH"] = ":".join([*map(str, paths), harness_project.environ["PATH"]])
+    harness_project.execute("git", "init").check_returncode()
+    (harness_project.directory / "note.txt").write_text(NOTE)
+    return harness_project
+
+
+@pytest.fixture
+def use_tool(monkeypatch):
+    """Makes the model read the note in each of its first replies."""
+
+    def use_tool(times):
+        def tool_call(request, *_):
+            results = re.findall(
+                '"(?:tool_result|custom_tool_call_output)"', json.dumps(request.body)
+            )
+            return TOOL_CALLS[request.service] if len(results) < times else None
+
+        monkeypatch.setattr(Request, "tool_call", tool_call)
+
+    return use_tool
+
+
+def run(project, provider, command, options=""):
+    out = project.home / "run"
+    command = command.replace("maxwell run", f"maxwell run --out {out} --name agent {options}")
+    done = project.execute("sh", "-c", command, environ=provider.environ("openai", "anthropic"))
+    return Run(done.returncode, done.stdout, done.stderr, out)
+
+
+@each_agent
+def test_task_is_one_conversation_billed_as_invoiced(project, provider, use_tool, agent):
+    use_tool(2)
+    done = run(project, provider, recipe(agent))
+    assert_served_and_billed(done, provider)
+    assert NOTE in json.dumps(provider.requests[-1].body), done.stderr
+    assert not re.search("Reconnecting|bypass|Codex ignores", done.stderr)
+    listed = project.execute("maxwell", "calls", "agent", "--run", done.directory, "--json")
+    calls = [json.loads(line) for line in listed.stdout.splitlines()]
+    assert [call["conversation"] for call in calls] == [1, 1, 1]
+
+
+@each_agent
+def test_agent_stops_at_the_first_refusal(project, provider, use_tool, agent):
+    use_tool(1_000)
+    done = run(project, provider, recipe(agent).replace("5USD", "0.4USD"))
+    assert (done.code, done.billed("refused")) == (120, 1), done.stderr
+    assert 200_000 < done.billed("cost_microusd") == provider.invoice.total_microusd <= 400_000
+
+
+@each_agent
+def test_loop_is_stopped(project, provider, use_tool, agent):
+    use_tool(30)
+    done = run(project, provider, recipe(agent), "--on-loop stop")
+    assert done.code == 120, done.stderr
+    assert done.billed("calls") < 15
+
+
+def test_codex_without_the_recipe_is_given_it(project, provider):
+    done = run(project, provider, "maxwell run --spend-max 5USD -- codex exec --help")
+    assert RECIPE in done.stderr
+    assert RECIPE in recipe("codex")
+
+
+@each_agent
+def test_agent_stops_when_the_limit_cuts_a_reply(project, provider, use_tool, agent):
+    use_tool(1_000)
+    provider.behavior = Behavior(output_tokens=100_000)
+    done = run(project, provider, recipe(agent))
+    assert done.code != 0
+    assert "a limit cut 1 reply short" in done.stderr
+    assert done.billed("cost_microusd") == provider.invoice.total_microusd <= 5_000_000
+
+
+@each_agent
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_recipe_works_with_the_variables_of_a_grant(project, provider, use_tool, agent, has_tls):
+    use_tool(1)
+    options = (*AMPLE_SUPPLY, "--http", "127.0.0.1:0")
+    with deploy(
+        "node", project.home, options, environ=provider.environ("openai", "anthropic")
+    ) as nodes:
+        token = nodes.home.request("grant", "new", "--spend-max", "5USD").strip()
+        node = remote_url(nodes.home) if has_tls else nodes.home.state
+        exports = f"export $(maxwell grant env {token} --node '{node}');"
+        done = project.execute("sh", "-c", exports + recipe(agent).partition(" -- ")[2])
+    assert (done.returncode, done.stdout.strip()) == (0, ANSWER), done.stderr
+    assert "Reconnecting" not in done.stderr
+    assert NOTE in json.dumps(provider.requests[-1].body)
