@@ -76,8 +76,11 @@ def break_down(calls: Iterable[ModelCall], bill: ModelBill | None = None) -> Dol
     is_unix_time = True
     billed, splits = BilledCalls(bill), {CONVERSATION: BillSplit(CONVERSATION)}
     jobs: set[object] = set()
+    is_notable = False
     for call in billed.select(calls):
         jobs.add(call.job)
+        # Bare numbers add little to the bills of a batch's tasks.
+        is_notable |= bool(not call.job or call.conversation_name or call.labels or call.reason)
         for key in (CONVERSATION, *call.labels):
             if key not in splits and len(splits) <= LABELS_MAX:
                 splits[key] = BillSplit(key)
@@ -108,7 +111,7 @@ def break_down(calls: Iterable[ModelCall], bill: ModelBill | None = None) -> Dol
         over_time=tuple(Point(t_ns, totals[bisect_right(times, t_ns) - 1]) for t_ns in ticks),
         by_model=models.parts() + unlisted,
         by_tool=tools.parts() + unlisted,
-        by_conversation=_group_parts(conversations, refused) if has_several else (),
+        by_conversation=_group_parts(conversations, refused) if has_several and is_notable else (),
         by_label={key: _group_parts(split.groups(billed)) for key, split in splits.items()},
     )
 
