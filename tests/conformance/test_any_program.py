@@ -229,6 +229,19 @@ print(outer.bill().cost_microusd)
 
 
 @pytest.mark.slow
+def test_implicit_openai_client_follows_the_block(daemon, invoice, provider, tmp_path):
+    code = f"""
+for _ in range(2):
+    with maxwell.spend_limit("1 USD", node="{daemon.state}"):
+        ask(openai)
+    ask(openai)
+"""
+    with program(code, provider.environ("openai"), tmp_path) as process:
+        assert process.communicate() == ("", "")
+    assert len(invoice.lines) == len(provider.invoice.lines) == 2
+
+
+@pytest.mark.slow
 def test_block_in_a_job_cannot_exceed_the_jobs_limit(provider, tmp_path):
     code = "with maxwell.spend_limit('1 USD'):\n    for _ in range(50): ask()"
     run = (sys.executable, "-m", "maxwell", "run", "--spend-max", "0.006USD", "--")

@@ -35,7 +35,18 @@ def routed(variables: Mapping[str, str]) -> ExitStack:
     undo.callback(_update, {name: os.environ.get(name) for name in changes})
     undo.callback(_ended_keys.add, key_in(variables))
     _update(changes)
+    undo.callback(_swap_openai_client, _swap_openai_client({}))
     return undo
+
+
+def _swap_openai_client(state: Mapping[str, object]) -> Mapping[str, object]:
+    """Replaces the implicit client of `openai.chat`, which caches the first key that it reads."""
+    module = sys.modules.get("openai")
+    if module is None or vars(module).get("base_url"):
+        return {}
+    previous = {name: vars(module).get(name) for name in ("_client", "api_key")}
+    vars(module).update(dict.fromkeys(previous), **state)
+    return previous
 
 
 def _update(changes: Mapping[str, str | None]) -> None:
@@ -49,12 +60,13 @@ def _update(changes: Mapping[str, str | None]) -> None:
 def uncounted(variables: Mapping[str, str]) -> list[str]:
     """Returns a warning for each kind of client or variable that avoids the key in `variables`."""
     keys = {key_in(variables), *_ended_keys}  # An ended key fails visibly.
-    if any(_other_clients(keys)):
+    if clients := set(_other_clients(keys)):
         gc.collect()
+        clients = set(_other_clients(keys))
     found = [
         f"calls of an existing {name} client are not counted or limited by this block; create the "
         "client inside the block, without a key or base URL"
-        for name in sorted(set(_other_clients(keys)))
+        for name in sorted(clients)
     ]
     names = {*variables, *filter(is_provider_key, os.environ)}
     if own := [name for name in names if os.environ.get(name, "") != variables.get(name, "")]:
@@ -64,15 +76,23 @@ def uncounted(variables: Mapping[str, str]) -> list[str]:
 
 def _other_clients(keys: set[str]) -> Iterator[str]:
     """Yields the class name of each live SDK client that uses none of `keys`."""
+    sdks: dict[int, tuple[str, str]] = {}
+    implicit = getattr(sys.modules.get("openai"), "_client", None)
     for module, name, attribute in _SDK_CLIENTS:
-        if (base := getattr(sys.modules.get(module), name, None)) is None:
+        base = getattr(sys.modules.get(module), name, None)
+        kinds: list[type[object]] = [base] if base else []
+        while kinds:
+            kind = kinds.pop()
+            kinds += kind.__subclasses__()
+            if module != "botocore.client" or kind.__name__ == "BedrockRuntime":
+                sdks[id(kind)] = f"{module.partition('.')[0]}.{kind.__name__}", attribute
+    for client in list[object](gc.get_objects() if sdks else ()):
+        if id(type(client)) not in sdks:  # `isinstance` would load lazy proxies.
             continue
-        for client in list[object](gc.get_objects()):
-            kind = type(client)  # `isinstance` would load lazy proxies.
-            is_model_client = module != "botocore.client" or kind.__name__ == "BedrockRuntime"
-            if is_model_client and issubclass(kind, base):
-                with suppress(AttributeError):
-                    secrets = [getattr(client, field, "") for field in ("api_key", "auth_token")]
-                    settings = f"{attrgetter(attribute)(client)} {secrets}"
-                    if not any(key in settings for key in keys):
-                        yield f"{module.partition('.')[0]}.{kind.__name__}"
+        name, attribute = sdks[id(type(client))]
+        with suppress(AttributeError):
+            secrets = [getattr(client, field, "") for field in ("api_key", "auth_token")]
+            settings = f"{attrgetter(attribute)(client)} {secrets}"
+            is_swapped_out = name == "openai._ModuleClient" and client is not implicit
+            if not (is_swapped_out or any(key in settings for key in keys)):
+                yield name
