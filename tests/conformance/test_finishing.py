@@ -1,9 +1,12 @@
 """Any limit that covers 57 % of a job's conversations pays for some of them to their end."""
 
+import subprocess
+import sys
+
 import pytest
 
 from conformance import only
-from conformance.deployment import cli
+from conformance.deployment import AMPLE_SUPPLY, cli, deploy
 from conformance.test_guest_api import ScriptJob
 from support.program import await_true
 from support.provider import serving
@@ -108,3 +111,16 @@ def test_batch_total_and_explanation(mode, tmp_path):
         provider.release.set()
         await_true("eight finish", lambda: len(list(tmp_path.glob("*.done"))) >= 8)
         node.cli("kill", "finishers")
+
+
+@pytest.mark.slow
+def test_key_of_a_grant(tmp_path):
+    with (
+        serving() as provider,
+        deploy("node", tmp_path, AMPLE_SUPPLY, environ=provider.environ("openai")) as site,
+    ):
+        token = site.home.request("grant", "new", "--spend-max", LIMIT).strip()
+        lines = site.home.request("grant", "env", token).splitlines()
+        environ = dict(line.split("=", 1) for line in lines)
+        subprocess.run([sys.executable, "-c", job(tmp_path).script], env=environ, check=True)
+    assert_some_finished(tmp_path)

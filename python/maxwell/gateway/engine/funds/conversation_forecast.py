@@ -27,11 +27,12 @@ class Forecast:
 
     Attributes:
         continued: the number of conversations that have made a second call.
+        side_work: the cost of sub-agents and graders.
         patience_ns: the silence after which a conversation counts as ended.
     """
 
     def __init__(self) -> None:
-        self.continued = self._begun = self._spent = self._side_work = self._first_cost = 0
+        self.continued = self._begun = self._spent = self.side_work = self._first_cost = 0
         self.patience_ns = _PATIENCE_NS_MIN
         self._finished: dict[int, tuple[int, int]] = {}
         # Inspect, smolagents and Pydantic AI deliver their answers through these tools.
@@ -42,6 +43,10 @@ class Forecast:
     @property
     def do_most_continue(self) -> bool:
         return 2 * self.continued > self._begun
+
+    @property
+    def has_finished(self) -> bool:
+        return bool(self._finished)
 
     def rest(self, steps: int, spent: int, last_cost: int) -> int:
         """Returns what a conversation will probably still cost, with sub-agents and graders."""
@@ -54,7 +59,7 @@ class Forecast:
         unknown = _UNKNOWN_PERCENT * _HALVING_STEPS // (_HALVING_STEPS + steps)
         percent = _OUTLIER_PERCENT if self._finished else max(_OUTLIER_PERCENT, unknown)
         rest = sum(rests) // len(rests) if rests else (spent + last_cost) * percent // 100
-        own = max(1, self._spent - self._side_work, self._spent // _SIDE_WORK_FACTOR_MAX)
+        own = max(1, self._spent - self.side_work, self._spent // _SIDE_WORK_FACTOR_MAX)
         return max(1, rest * self._spent // own)
 
     def is_overlong(self, steps: int) -> bool:
@@ -89,7 +94,7 @@ class Forecast:
 
     def on_side_work(self, cost: int) -> None:
         """Records the cost of a sub-agent or a single call that has finished."""
-        self._side_work += cost
+        self.side_work += cost
 
     def on_finished(self, number: int, steps: int, cost: int) -> None:
         self._finished[number] = steps, cost

@@ -36,6 +36,7 @@ class _Conversation:
     began_ns: int
     is_first_wave: bool
     may_be_child: bool
+    is_successor: bool = False
     steps: int = 0
     spent: int = 0
     last_cost: int = 0
@@ -60,6 +61,8 @@ class FinishingOrder:
         self._ended = OrderedDict[int, _Conversation]()
         self._held: dict[int, tuple[int, int]] = {}
         self._busy_children: set[int] = set()
+        self._has_pool = False
+        """Whether a conversation of several calls has begun after another one finished."""
         self._has_parents = False
         """Whether a conversation has paused for just as long as another one lasted."""
         self._finished_began_ns = 0
@@ -87,6 +90,7 @@ class FinishingOrder:
             after_ns = max(now_ns - _REACTION_NS, self._finished_ns)
             is_child = bool(parent and parent.tools and parent.idle_since_ns > after_ns)
             one = _Conversation(number, now_ns, not self._forecast.continued, is_child)
+            one.is_successor = self._forecast.has_finished
         elif one.tools is not None:
             self._on_continued(one, one.tools, now_ns)
         self._open[number] = one
@@ -177,6 +181,7 @@ class FinishingOrder:
         """Learns what a conversation has waited for since its last reply."""
         was_open = one.number in self._open
         self._first_wave = self._first_wave or len(self._open)
+        self._has_pool |= one.is_successor
         is_level = self._drained_step == one.steps >= self._steps_max - 1
         if is_level and not was_open and self._finished_ns < one.idle_since_ns < self._drained_ns:
             self._lock_step_until_ns = now_ns + _LOCK_STEP_NS  # It waited for all others.
@@ -197,7 +202,8 @@ class FinishingOrder:
         if self._busy_max == 1:
             return True  # The program makes one call at a time, so a wait would stop it.
         # A later first call may be a grader's, without which a finished sample is lost.
-        is_single = not (one.steps or (one.is_first_wave and self._forecast.do_most_continue))
+        is_sample = one.is_first_wave or (self._has_pool and not self._forecast.side_work)
+        is_single = not (one.steps or (is_sample and self._forecast.do_most_continue))
         return one.least <= funds and (is_single or self._is_child(one))
 
     def _is_child(self, one: _Conversation) -> bool:
