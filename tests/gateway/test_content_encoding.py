@@ -6,8 +6,8 @@ import random
 import zlib
 from contextlib import suppress
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.content_encoding import PIECE_BYTES, BodyDecoder
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.util.zstd import zstd
 
 from .session import session

@@ -8,9 +8,9 @@ from contextlib import suppress
 import openai
 import pytest
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.model_request import parse_form_request
 from maxwell.gateway.worker.protocols.openai_media import Images, Transcription
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from support.provider.media_api import AUDIO, IMAGE_TOKENS
 
 from .session import session

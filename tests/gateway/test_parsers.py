@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.gateway.shared.billing_ipc import Account
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.calls.hosted_features import admit_features
 from maxwell.gateway.worker.parsing.model_request import (
     HIDDEN_TOKENS,
@@ -29,7 +30,6 @@ from maxwell.gateway.worker.parsing.stream_parser import (
     event_data,
 )
 from maxwell.gateway.worker.protocols import gemini, ollama, openai
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
 
 APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES, openai.Compaction()]

@@ -25,13 +25,13 @@ from maxwell.engine.drivers.model_calls.served_transformers import (
 from maxwell.errors import ConfigError, ProofError
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.billing_ipc import ServedTransformer
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.model_servers.transformers import worker_pool, worker_slots
 from maxwell.gateway.worker.model_servers.transformers.request_validation import (
     parse_chat,
     parse_embeddings,
 )
 from maxwell.gateway.worker.model_servers.transformers.stop_sequences import StopFilter
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from maxwell.gateway.shared.billing_ipc import Provider
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.parsing import large_requests, response_reader, stream_parser
 from maxwell.gateway.worker.parsing.model_request import parse_request
@@ -19,7 +20,6 @@ from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
 from maxwell.gateway.worker.pricing.token_count_cache import prefix_digests
 from maxwell.gateway.worker.protocols import bedrock, gemini, ollama
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import BufferPool, JobLimits
 from maxwell.gateway.worker.serving.routes import CHAT, MESSAGES, RESPONSES
 from maxwell.gateway.worker.serving.turns import Turns

@@ -27,8 +27,8 @@ from maxwell.gateway.shared.environment import (
     key_variables,
     variables,
 )
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import OPENAI, PROVIDERS
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.units import parse_cost_microusd
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import Clearance
 from maxwell.gateway.worker.serving.connections import connection_of
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.units import NS_PER_S, format_duration
 

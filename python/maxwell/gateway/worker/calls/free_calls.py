@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.calls.hosted_features import unbounded_error
 from maxwell.gateway.worker.http_client.errors import ProviderError
 from maxwell.gateway.worker.parsing.json_values import as_object, as_text, decode
 from maxwell.gateway.worker.parsing.large_requests import request_object
 from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.parsing.offload import offload_if_large
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import (
     read_request,
     read_response,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import ANTHROPIC, GEMINI, OPENAI
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Account

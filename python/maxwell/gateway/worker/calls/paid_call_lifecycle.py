@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.worker.calls.abandoned_calls import (
     can_cancel,
@@ -41,7 +42,6 @@ from maxwell.gateway.worker.providers.rate_limit_signals import (
     read_error,
 )
 from maxwell.gateway.worker.serving.client_stream import ClientStream
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import (
     client_headers,
     read_response,

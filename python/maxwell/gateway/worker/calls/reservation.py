@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.gateway.shared.billing_ipc import TrialTerms
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.json_values import as_list
 from maxwell.gateway.worker.parsing.large_requests import with_body, with_history
 from maxwell.gateway.worker.parsing.model_request import (
@@ -19,7 +20,6 @@ from maxwell.gateway.worker.parsing.model_request import (
 )
 from maxwell.gateway.worker.pricing.cost_bounds import CostBound
 from maxwell.gateway.worker.pricing.token_count_cache import prefix_digests
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.billing_ipc import Account
 from maxwell.gateway.shared.environment import job_prefix, new_key
-from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:

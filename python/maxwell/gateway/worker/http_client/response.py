@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from multidict import CIMultiDict
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

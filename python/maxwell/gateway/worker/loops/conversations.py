@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.conversation_state import ConversationState, Recent
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.loops.branches import Branch, Branches, failed_key
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:

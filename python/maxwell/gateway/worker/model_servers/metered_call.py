@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.server_processes import find_server
 from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
 from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus, server_gpus
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import is_local_server, labelled_source

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.util.zstd import zstd
 
 if TYPE_CHECKING:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import (
     Json,
@@ -19,7 +20,6 @@ from maxwell.gateway.worker.parsing.model_request import parse_form_request, par
 from maxwell.gateway.worker.parsing.multipart_form import is_form
 from maxwell.gateway.worker.parsing.offload import complexity_if_small, offload, offload_if_large
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import hold_bytes
 
 if TYPE_CHECKING:

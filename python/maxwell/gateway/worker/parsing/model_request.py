@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import Json
 from maxwell.gateway.worker.parsing.labels import body_labels, with_valid_labels
 from maxwell.gateway.worker.parsing.multipart_form import parse_form
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
 from maxwell.gateway.worker.pricing.web_search import WebSearch
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from maxwell.gateway.worker.protocols.base import ApiAdapter

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.shared.error_responses import Refusal
 
 _PARTS_MAX: Final = 256
 _HEADER_BYTES_MAX: Final = 4_096

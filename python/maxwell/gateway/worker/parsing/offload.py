@@ -15,8 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.json_values import complexity, is_too_complex
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import current_job
 from maxwell.util.syscalls import close_all_except
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import astuple, replace
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.pricing.model_families import may_reason
 from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
 from maxwell.gateway.worker.pricing.usage_pricing import price_usage
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.records.energy_cost_pair import Amount
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from maxwell.gateway.shared.billing_ipc import FALLBACK_NAME, TariffEntry
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import (
     AZURE,
     NAME_LENGTH_MAX,
@@ -27,7 +28,6 @@ from maxwell.gateway.worker.pricing.model_families import find_output_max
 from maxwell.gateway.worker.pricing.prices import Prices, prices_from_tariff
 from maxwell.gateway.worker.pricing.published_rates import find_prices
 from maxwell.gateway.worker.pricing.tariff_patterns import TariffPatterns
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
 from maxwell.units import format_power
 

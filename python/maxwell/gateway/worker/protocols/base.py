@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.parsing.json_values import (
     TOKENS_MAX,
@@ -17,7 +18,6 @@ from maxwell.gateway.worker.parsing.json_values import (
     as_text,
 )
 from maxwell.gateway.worker.parsing.model_request import CACHE_WORDS, UNBOUNDED_TOKENS, Attempt
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.json_values import as_count, as_object, as_objects, as_text
 from maxwell.gateway.worker.parsing.model_request import (
     HIDDEN_TOKENS,
@@ -25,7 +26,6 @@ from maxwell.gateway.worker.protocols.base import (
     inspect_tools,
     read_integer,
 )
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import (
     as_count,
@@ -36,7 +37,6 @@ from maxwell.gateway.worker.protocols.base import (
     split_web_search,
 )
 from maxwell.gateway.worker.protocols.openai_media import image_counts
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json

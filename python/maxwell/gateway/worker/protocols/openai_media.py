@@ -7,6 +7,7 @@ import struct
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import (
     TOKENS_MAX,
@@ -27,7 +28,6 @@ from maxwell.gateway.worker.protocols.base import (
     add_image,
     read_integer,
 )
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json

@@ -14,8 +14,8 @@ from maxwell.gateway.shared.aws_settings import (
     regional_address,
 )
 from maxwell.gateway.shared.environment import KEY_PREFIX, SKIP_VARIABLE
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import MANTLE_ADDRESSES
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:

@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 import msgspec
 from yarl import URL
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import (
     AZURE,
     BEDROCK,
@@ -28,7 +29,6 @@ from maxwell.gateway.worker.pricing.published_rates import most_expensive_model
 from maxwell.gateway.worker.pricing.token_count_cache import TokenHistory
 from maxwell.gateway.worker.providers import aws_signing
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import find_proxy, read_response, upstream_headers
 
 if TYPE_CHECKING:

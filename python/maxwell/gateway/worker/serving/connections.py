@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from aiohttp import web
 
-from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.shared.error_responses import Refusal
 
 if TYPE_CHECKING:
     import socket

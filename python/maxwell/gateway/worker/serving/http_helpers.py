@@ -14,8 +14,8 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from maxwell.gateway.shared.environment import KEY_PREFIX
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.job_limits import hold_bytes
 
 if TYPE_CHECKING:

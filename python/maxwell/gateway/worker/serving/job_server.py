@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from maxwell.gateway.shared.aws_settings import CREDENTIALS_PATH
 from maxwell.gateway.shared.billing_ipc import LINE_BYTES_MAX
 from maxwell.gateway.shared.environment import job_prefix
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, provider_spec
 from maxwell.gateway.worker.calls.budget_client import BudgetClient
 from maxwell.gateway.worker.calls.free_calls import forward_free
@@ -33,7 +34,6 @@ from maxwell.gateway.worker.providers.aws_signing import placeholder_credentials
 from maxwell.gateway.worker.providers.azure_deployments import identify_deployment
 from maxwell.gateway.worker.providers.upstream import Learned, Upstream
 from maxwell.gateway.worker.serving.connections import ConnectionGroup
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import (
     conversation_name,
     read_request,

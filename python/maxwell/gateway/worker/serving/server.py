@@ -29,6 +29,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Setup,
 )
 from maxwell.gateway.shared.environment import KEY_PREFIX, job_prefix
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.http_client.pacing import StreamPoller
 from maxwell.gateway.worker.http_client.pool import IdleLimits
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
@@ -40,7 +41,6 @@ from maxwell.gateway.worker.serving.connections import (
     connection_of,
 )
 from maxwell.gateway.worker.serving.control_channel import ControlChannel
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.worker.serving.job_limits import BufferPool
 from maxwell.gateway.worker.serving.job_server import JobServer, Shared, invalid_key

@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.model_servers.metered_call import MeteredCall
 from maxwell.gateway.worker.model_servers.transformers import responses
 from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
@@ -19,7 +20,6 @@ from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
 )
 from maxwell.gateway.worker.parsing.model_request import ModelRequest
 from maxwell.gateway.worker.serving.client_stream import ClientStream
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import ServedTransformer

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, TypeVar
 import msgspec
 from msgspec import Meta
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     ChatJob,
     EmbeddingJob,
@@ -15,7 +16,6 @@ from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
 )
 from maxwell.gateway.worker.parsing.json_values import Json, as_list, as_object
 from maxwell.gateway.worker.parsing.model_request import PROOF_FIELD
-from maxwell.gateway.worker.serving.error_responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import web
 
 from maxwell.gateway.shared.billing_ipc import Provider
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import OPENAI
 from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.loops.steps import latest_step
@@ -23,7 +24,6 @@ from maxwell.gateway.worker.parsing.large_requests import request_object
 from maxwell.gateway.worker.parsing.offload import offload_if_large
 from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, metered_rates
 from maxwell.gateway.worker.providers.upstream import Upstream
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.gateway.worker.serving.http_helpers import conversation_name
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS

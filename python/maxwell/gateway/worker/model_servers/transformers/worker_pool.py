@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.gateway.shared.environment import without_keys
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.server_processes import process_tree
 from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     FRAME_BYTES_MAX,
@@ -32,7 +33,6 @@ from maxwell.gateway.worker.model_servers.transformers.worker_slots import (
     acquire_slot,
     is_slot_wanted,
 )
-from maxwell.gateway.worker.serving.error_responses import Refusal
 from maxwell.util.framing import HEADER_BYTES, body_length
 
 if TYPE_CHECKING:

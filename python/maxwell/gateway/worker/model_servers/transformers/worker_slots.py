@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.serving.error_responses import Refusal
+from maxwell.gateway.shared.error_responses import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
