@@ -67,7 +67,7 @@ def labelled_call(user, **fields):
 
 @pytest.mark.slow
 def test_bill_is_split_by_conversation_and_label(mode):
-    job = [labelled_call("=ann"), labelled_call("=ann"), labelled_call("\ud83d"), one_cent_call()]
+    job = [labelled_call("=ann"), labelled_call("=ann"), labelled_call("zoë"), one_cent_call()]
     result = mode.run(Job(job, spend_max="1USD"))
     run, where = result.run, source(mode, result.run)
     assert result.statuses == [200] * 4
@@ -75,7 +75,7 @@ def test_bill_is_split_by_conversation_and_label(mode):
     rows = csv.DictReader(export.removeprefix("\ufeff").splitlines())
     assert {row["name"]: int(row["cost_microusd"]) for row in rows} == {
         "'=ann": 20_000,
-        r"\ud83d": 10_000,
+        "zoë": 10_000,
         "(none)": 10_000,
     }
     assert [one["cost_microusd"] for one in calls(mode, run, "--by", "conversation")] == [

@@ -1,4 +1,4 @@
-"""Labels are bounded, printable and distinct, and never fail a request."""
+"""Labels are bounded, printable and distinct, and never change a request."""
 
 import json
 import random
@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from multidict import CIMultiDict
 
+from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.labels import (
     LABELS_MAX,
     VALUE_BYTES_MAX,
@@ -37,6 +38,11 @@ def test_distinct_values_stay_distinct():
     assert len({body_labels({"user": value})["user"] for value in values}) == len(values)
 
 
+def test_a_label_that_cannot_be_forwarded_unchanged_is_rejected():
+    with pytest.raises(Refusal, match="surrogate"):
+        parse_request(CHAT, json.dumps({"model": "m", "user": "\ud83d"}).encode())
+
+
 def test_random_labels_are_bounded_text():
     rng = random.Random(1)
 
@@ -51,7 +57,7 @@ def test_random_labels_are_bounded_text():
         body["metadata"] = {text(): value() for _ in range(rng.choice([1, 80]))}
         names = ("tags", "session-id", "spend-logs-metadata")
         headers = CIMultiDict({f"x-litellm-{name}": text() for name in names})
-        labels = call_labels(headers, parse_request(CHAT, json.dumps(body).encode()).labels, 1)
+        labels = call_labels(headers, body_labels(body), 1)
         assert len(labels) <= LABELS_MAX
         assert msgspec.msgpack.decode(msgspec.msgpack.encode(labels))["sub_budget"] == "1"
         for one in (*labels, *labels.values()):

@@ -80,6 +80,13 @@ def test_file_that_names_its_own_server_is_masked_between_nodes(tmp_path):
     assert gateway["MY_LAB_BASE_URL"].encode() in mask(sent, gateway)
 
 
+def test_server_that_only_the_job_names_is_masked_between_nodes(tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (project / ".env").write_text(dotenv({"MY_LAB_API_KEY": SECRET}))
+    sent = VmDirectoryFilter(project, (), tmp_path / "state", (), "my-lab").replaced[".env"]
+    assert SECRET.encode() not in sent
+
+
 def test_each_server_has_its_own_key_price_and_limits(tmp_path):
     tariff = tmp_path / "tariff.toml"
     tariff.write_text(

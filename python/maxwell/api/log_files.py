@@ -133,6 +133,13 @@ class LogWriter:
             self._positions[pid], self._lengths[pid] = position, segment.tell()
             rotated_path(old).rename(rotated_path(new))
 
+    def read(self, pid: int) -> Iterator[bytes]:
+        """Yields the frames of each readable segment of a log, oldest first."""
+        for path in self._segments(pid):
+            with suppress(OSError), open(path, "rb") as segment:
+                LogPosition.read(segment)
+                yield segment.read()
+
     def copy_stdout(self, pid: int) -> tuple[IO[bytes], bool]:
         """Returns an unnamed file with a process's stdout, and whether that has its beginning.
 

@@ -369,8 +369,8 @@ JOB_OPTIONS: Final = (
         "funds", schema=1, read=lambda table, key: table.energy_uj(key, default=None),
         field="funds_uj", is_grantable=True,
         flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit retry",
-            "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, or refills "
-            "up to --energy-max, 10kJ with --spend-max, or 1MJ per GPU]"),
+            "Initial balance, such as 5J. Does not limit model calls.  [default: refills "
+            "up to --energy-max, else 1MJ per GPU, else 10kJ; 20J for a module without a limit]"),
     ),
     JobOption(
         "top_up", schema=1, read=_switch, is_grantable=True,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -48,6 +48,7 @@ from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
 from maxwell.errors import ConfigError, MaxwellError, VmError
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -157,8 +158,11 @@ class SubmissionRouter:
         requested = requested_patterns(submission.process)
         patterns = await asyncio.to_thread(directory_patterns, path, requested)
         if requests_vm(submission.process or {}):
+            env = (submission.process or {}).get("env")
+            variables = cast("dict[str, object]", env) if isinstance(env, dict) else {}
+            servers = str(variables.get(SERVERS_VARIABLE, ""))
             packed, excluded = await asyncio.to_thread(
-                directories.pack_for_vm, path, submission.masked_files, patterns
+                directories.pack_for_vm, path, submission.masked_files, patterns, servers
             )
         else:
             packed = await asyncio.to_thread(directories.pack, path, patterns)

@@ -98,7 +98,11 @@ class JobDirectories:
         self._uploads = uploads
 
     def pack_for_vm(
-        self, directory: Path, masked_files: Sequence[str], patterns: Sequence[str] = ()
+        self,
+        directory: Path,
+        masked_files: Sequence[str],
+        patterns: Sequence[str] = (),
+        servers: str = "",
     ) -> tuple[PackedDirectory, tuple[str, ...]]:
         """Archives the part of a submitted directory that a VM receives.
 
@@ -109,7 +113,7 @@ class JobDirectories:
         """
         from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
 
-        selection = VmDirectoryFilter(directory, masked_files, self._root.parent, patterns)
+        selection = VmDirectoryFilter(directory, masked_files, self._root.parent, patterns, servers)
         return self.pack(directory, patterns, selection), tuple(sorted(selection.excluded))
 
     def pack(

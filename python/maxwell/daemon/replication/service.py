@@ -123,6 +123,8 @@ class LedgerService:
 
     def is_paused(self, number: int) -> bool:
         """Returns whether a process may spend nothing until the node reaches the cluster."""
+        self._guarded_s = 0.0  # The process may be newer than the last poll.
+        self.poll()
         return self._guard.is_paused(number)
 
     def join(self) -> None:

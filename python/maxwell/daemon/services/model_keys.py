@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config import ProcessConfig
 from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
 from maxwell.daemon.rpc.messages import KeyAccess
+from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.tenants import provider_environment
 from maxwell.engine.drivers.model_calls.key_driver import IDLE, NO_WORKLOAD, KeyDriver, is_busy
 from maxwell.errors import ConfigError, NodeError
@@ -108,6 +109,7 @@ class ModelKeys:
         if last is not None and last.process.account == config.account:
             entry.prior = JobUsage(last.process.used_uj, last.process.models)
             self._call_logs.continue_log(last.process.pid, entry.number)
+            restore_totals(entry, self._call_logs)
         self._publish("submitted", entry)
         self._engine.placement.place(entry)
         self._engine.usage_store.save(entry, is_reservation=False)

@@ -21,6 +21,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batch_quotas import ALL_GRANTS_BATCHES_MAX, check_grant_batches
 from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.services.compile_queue import CompileResult
+from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
 from maxwell.daemon.services.tenants import check_tenant_vm
@@ -496,6 +497,7 @@ class SubmissionManager:
             continue_job(entry, row.continuation, self._checkpoints)
             self._logs.continue_log(previous_number, entry.number)
             self._call_logs.continue_log(previous_number, entry.number)
+        restore_totals(entry, self._call_logs)
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)
         if pid is not None:

@@ -10,15 +10,18 @@ part of the next one, at the latest when the epoch ends or a client is told anyt
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc.messages import Checkpoint
 from maxwell.engine.core.subsystem_interface import UsageStore
+from maxwell.grants.token import grant_of
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.state import PersistentState
@@ -55,6 +58,7 @@ class Checkpoints(UsageStore):
         persistent: the node's state database.
         send: passes a checkpoint to the API process, which writes it to the cluster store.
         usage: the daily usage.
+        state: the state directory.
 
     Attributes:
         is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
@@ -66,7 +70,9 @@ class Checkpoints(UsageStore):
         persistent: PersistentState,
         send: Callable[[Checkpoint], object],
         usage: UsageTracker,
+        state: Path,
     ) -> None:
+        self._owners_file = str(state.absolute() / "object-owners.db")
         self.is_member = False
         self._usage = usage
         self._engine = engine
@@ -88,6 +94,11 @@ class Checkpoints(UsageStore):
         if entry.replicates_usage or entry.epoch:
             is_awaited = entry.replicates_usage or not entry.config.home_account
             self._replicate(entry, is_required=is_reservation and is_awaited)
+
+    def object_owner(self, config: ProcessConfig) -> tuple[str, str]:
+        """A holder's name spans its grants. The operator's `spend_limit` blocks are one holder."""
+        holder = re.sub(r"^python-\d+$", "python-0", config.holder)
+        return self._owners_file, grant_of(config.account) if holder == "anybody" else holder
 
     def is_committed(self, entry: ProcessEntry) -> bool:
         """Returns whether the latest model call's reservation is stored or does not need storing.

@@ -40,6 +40,9 @@ class UsageStore:
         `is_refund` means that a call has ended, and has cost no more than it reserved.
         """
 
+    def object_owner(self, config: ProcessConfig) -> tuple[str, str] | None:
+        """Returns the `Setup.object_owner` of a key or of a tenant's job."""
+
     def is_committed(self, entry: ProcessEntry) -> bool:
         """Returns whether the process's latest model call reservation is durably stored."""
         del entry

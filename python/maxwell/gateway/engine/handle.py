@@ -132,6 +132,7 @@ class Gateway:
         self._conversation_spend_max_microusd = conversation_spend_max_microusd
         self._refuses_loops = refuses_loops
         self.conversations = SavedConversations()
+        self.object_owner: tuple[str, str] | None = None
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -234,6 +235,7 @@ class Gateway:
             wait_max_s=self._wait_max_s,
             conversation_spend_max_microusd=self._conversation_spend_max_microusd,
             refuses_loops=self._refuses_loops,
+            object_owner=self.object_owner,
             cancelling=cancelling_providers(environ, known),
             transformers=tuple(transformers),
             core_power_mw=core_power_mw,

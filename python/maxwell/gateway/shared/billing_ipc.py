@@ -148,6 +148,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The power that converts the CPU time of `transformers` to energy."""
     conversation_spend_max_microusd: int | None = None
     refuses_loops: bool = False
+    object_owner: tuple[str, str] | None = None
+    """For a grant's holder, the arguments of `StoredObjects`."""
     conversations: list[ConversationState] = []
     last_conversation: int = 0
     """The highest number that a conversation of the job has had."""

@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     from maxwell.file_trees.archive.directory_walk import TreeEntry
 
 
-def _placeholders() -> dict[str, str]:
+def _placeholders(servers: str) -> dict[str, str]:
     """Returns stand-ins for provider settings, which the executing node replaces."""
-    specs = known_providers(os.environ).values()
+    named = {SERVERS_VARIABLE: f"{os.environ.get(SERVERS_VARIABLE, '')},{servers}".strip(",")}
+    specs = known_providers(named).values()
     masked = {name: f"masked-by-maxwell-{name}" for spec in specs for name in spec.variables}
-    return masked | {SERVERS_VARIABLE: os.environ.get(SERVERS_VARIABLE, "")}
+    return masked | named
 
 
 class VmDirectoryFilter:
@@ -33,6 +34,7 @@ class VmDirectoryFilter:
         masked_files: files to mask besides `.env`, relative to `directory`.
         state: the node's state directory.
         patterns: exclusion patterns, which the caller applies too.
+        servers: the job's own value of `SERVERS_VARIABLE`.
 
     Attributes:
         excluded: the relative paths that are omitted.
@@ -43,12 +45,17 @@ class VmDirectoryFilter:
     """
 
     def __init__(
-        self, directory: Path, masked_files: Sequence[str], state: Path, patterns: Sequence[str]
+        self,
+        directory: Path,
+        masked_files: Sequence[str],
+        state: Path,
+        patterns: Sequence[str],
+        servers: str = "",
     ) -> None:
         env_files = tuple(str(directory / name) for name in masked_files)
         confinement = Confinement(kept=(str(state.absolute()),), env_files=env_files)
         (share,) = plan_shares(
-            directory, (), os.environ, confinement, _placeholders(), patterns=patterns
+            directory, (), os.environ, confinement, _placeholders(servers), patterns=patterns
         )
         self.excluded: Final = frozenset(relative_paths(share, share.excluded))
         self.replaced: Final = {os.path.relpath(p, directory): data for p, data in share.replaced}

@@ -158,10 +158,12 @@ class ModelCalls(PurseOwner):
             conversation_spend_max_microusd=config.conversation_spend_max_microusd,
             refuses_loops=config.on_loop == "refuse",
         )
-        if entry.conversations is None:
-            entry.conversations, prior = self.gateway.conversations, total(entry.prior.models)
-            entry.conversations.last_number = prior.calls + prior.refused + prior.retries
-        self.gateway.conversations = entry.conversations
+        saved, prior = entry.conversations or self.gateway.conversations, total(entry.prior.models)
+        if not saved.start_id:
+            saved.last_number = max(saved.last_number, prior.calls + prior.refused + prior.retries)
+        self.gateway.conversations = entry.conversations = saved
+        if config.is_key or config.is_tenant:
+            self.gateway.object_owner = context.usage_store.object_owner(config)
         self.refusal: RefusedCall | None = None
         self.hold: Final = CallHold(entry, self._announce_hold)
         self._monitor = CallMonitor(entry, self._publish_warning)

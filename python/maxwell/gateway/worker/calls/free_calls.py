@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.providers.upstream import Upstream
 
 _UPLOAD_URL: Final = "X-Goog-Upload-URL"
+_CREATES: Final = re.compile(r"POST \S*/(?:conversations|files)")
 _ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)?")
 
 
@@ -38,6 +39,8 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
         Refusal: the provider is unreachable, or the request would store a provider-hosted tool.
     """
     data = await read_request(request)
+    if upstream.objects:
+        await upstream.objects.check(route.path, data)
     match = _ADDS_ITEMS.fullmatch(f"{request.method} {route.path}")
     if match is None:
         return (await _send(request, route, upstream, data))[0]
@@ -47,11 +50,15 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
         size = upstream.history.forget(name) if name else 0
         response, body = await _send(request, route, upstream, data)
         if size is not None and added is not None:
-            name = name or await offload_if_large(
-                body, lambda: as_text(as_object(decode(body)).get("id"))
-            )
+            name = name or await offload_if_large(body, lambda: _created_id(body))
             upstream.history.add(name, size + added)
         return response
+
+
+def _created_id(body: bytes) -> str:
+    created = as_object(decode(body))
+    name = created.get("id") or as_object(created.get("file")).get("name")
+    return as_text(name).removeprefix("files/")
 
 
 def _count_items(data: bytes) -> int | None:
@@ -74,6 +81,8 @@ async def _send(
         )
         with closing(response):
             body = await read_response(response)
+            if upstream.objects and _CREATES.fullmatch(f"{request.method} {route.path}"):
+                upstream.objects.add([await offload_if_large(body, lambda: _created_id(body))])
             relayed = relayed_response(response, body, upstream.redactor)
             headers = relayed.headers
             if _UPLOAD_URL in headers:

@@ -531,6 +531,9 @@ class Call:
             return True
         self._reply = state.reply
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
+        if objects := self._upstream.objects:
+            # A compaction, which has no limit, repeats items whose IDs the client has chosen.
+            objects.add([state.reply.id, *(usage.stored if usage and self._api.has_limit else ())])
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
             price = partial(

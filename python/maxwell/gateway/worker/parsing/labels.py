@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import heapq
-import json
-import re
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -30,7 +28,6 @@ _TEXT_HEADERS: Final = {
 }
 _TAGS_HEADER: Final = "x-litellm-tags"
 _MAP_HEADERS: Final = ("x-litellm-spend-logs-metadata", "x-amzn-bedrock-request-metadata")
-_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 
 
 def body_labels(body: Json) -> dict[str, str]:
@@ -61,18 +58,6 @@ def call_labels(
         if value := headers.get(header):
             labels |= _metadata(as_object(decode(value.encode(errors="replace"))))
     return labels if len(labels) <= LABELS_MAX else dict(islice(labels.items(), LABELS_MAX))
-
-
-def with_valid_labels(data: bytes) -> bytes | None:
-    """Spells out the lone surrogates in a body's labels; None if it has any other fault."""
-    try:
-        body = as_object(json.loads(data))
-        for field in body.keys() & {*_TEXT_FIELDS, *_MAP_FIELDS}:
-            text = json.dumps(body[field], ensure_ascii=False)
-            body[field] = json.loads(_SURROGATE.sub(lambda m: rf"\\u{ord(m[0]):x}", text))
-        return json.dumps(body, ensure_ascii=False).encode()
-    except (ValueError, RecursionError):
-        return None
 
 
 def _metadata(entries: Json) -> dict[str, str]:

@@ -14,7 +14,7 @@ import msgspec
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
 from maxwell.gateway.worker.parsing.json_values import Json
-from maxwell.gateway.worker.parsing.labels import body_labels, with_valid_labels
+from maxwell.gateway.worker.parsing.labels import body_labels
 from maxwell.gateway.worker.parsing.multipart_form import parse_form
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
 from maxwell.gateway.worker.pricing.web_search import WebSearch
@@ -173,8 +173,6 @@ def parse_request(
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         cause = str(error)
         if _LONE_SURROGATE.search(_PAIR_OR_BACKSLASH.sub(b"", data)):
-            if repaired := with_valid_labels(data):
-                return parse_request(api, repaired, model)
             cause = "a string has half of a surrogate pair, as if it was cut within a character"
         raise Refusal("request", f"the request is not a JSON object: {cause}") from error
     name = model or body.get("model")

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from aiohttp import web
 
     from maxwell.gateway.shared.billing_ipc import Provider
+    from maxwell.gateway.worker.calls.stored_objects import StoredObjects
     from maxwell.gateway.worker.http_client.pool import UpstreamPool
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.parsing.json_values import Json
@@ -149,6 +150,7 @@ class Upstream:
         self.core_power_mw = provider.core_power_mw
         self.stops_billing = self.is_llama_cpp = False
         self.slots: int | None = None
+        self.objects: StoredObjects | None = None
         self.wait_max_s = 0.0
         self.prompts = learned.prompts
         credentials = sorted(provider.headers.values()), provider.signing_keys[:1]

@@ -220,6 +220,8 @@ class JobServer:
         assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route.provider)
         upstream.check_client(request)
+        if upstream.objects:
+            await upstream.objects.check("", data)
         parsed = await parse_body(
             route.api, data, route.model, request.headers.get("Content-Type", "")
         )
@@ -270,6 +272,10 @@ class JobServer:
             )
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].stops_billing = name in self._setup.cancelling
+            if owner := self._setup.object_owner:
+                from maxwell.gateway.worker.calls.stored_objects import StoredObjects
+
+                self._upstreams[name].objects = StoredObjects(*owner)
         return self._upstreams[name]
 
     def _registered_model(self, route: Route, name: str) -> str | None:
