@@ -206,6 +206,16 @@ def test_revocation_ends_open_calls_and_connections(node, http, provider):
     assert "not in use: its grant was revoked" in node.owner.process(env.name).why()
 
 
+def test_key_without_open_calls_finishes_with_its_grant(node, http):
+    env = node.owner.grant_env(token := node.grant())
+    assert http.post(**target(env), json=chat("hello")).status_code == 200
+    await_true("the call is billed", lambda: node.status(env).models)
+    node.owner.revoke_grant(token)
+    await_true("the key has ended", lambda: node.status(env).cause)
+    assert node.status(env).cause == "exited"
+    assert "not in use: its grant has ended" in node.owner.process(env.name).why()
+
+
 def test_a_waiting_call_gets_signs_of_life_and_ends_with_its_client(node, http, provider):
     env = node.owner.grant_env(node.grant())
     url, body = httpx.URL(target(env)["url"]), json.dumps(chat(model=LIMITED))

@@ -77,6 +77,8 @@ class KeyDriver(Driver):
         if status.cause == "node_shutdown" and entry not in self._stops and is_busy(entry):
             self._stops[entry] = status, engine.clock.elapsed_ns + GRACE_NS
             return
+        if status.cause == "grant_ended" and not is_busy(entry):
+            status = ExitStatus("finished", "exited", "its grant has ended", 0)
 
         def end() -> None:
             engine.end(entry, status, engine.clock.elapsed_ns)
