@@ -93,6 +93,9 @@ def test_printed_bill_names_a_refused_conversation(mode):
     result = mode.run(Job([labelled_call("ann"), large], conversation_spend_max="0.02USD"))
     assert "2 conversations; costliest: #1 user=ann (0.01 USD)" in result.summary
     assert "refused conversation #2 user=bob" in result.summary
+    assert "1 refused (" not in result.summary
+    why = output_of("why", result.run.name, *source(mode, result.run))
+    assert " ".join(why.split()).count("conversation 2 may need") == 1
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from maxwell.api.call_log import CallLogDecoder, encode_step
 from maxwell.api.log_files import STDOUT, frame
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
 from maxwell.observe.call_spans import Caller, call_span
+from maxwell.observe.call_table import group_lines
 from maxwell.observe.dollar_breakdown import batch_sections, break_down
 from maxwell.records.bill_groups import split_bill
 from maxwell.records.call_list import ModelCall
@@ -47,6 +48,12 @@ def test_reservation_counts_only_if_the_bill_charges_it():
     assert costs(calls, calls=2, cost_microusd=4) == settled
     assert costs(calls, calls=3, cost_microusd=9) == settled | {"(unlisted)": 5}
     assert costs(calls, calls=3, cost_microusd=94, unconfirmed_microusd=90) == settled | {"#2": 90}
+
+
+def test_table_marks_a_cost_that_the_provider_did_not_confirm():
+    calls = [ModelCall(conversation=1, cost_microusd=250_000, counted=False)]
+    row = group_lines("conversation", split_bill(calls, "conversation", None))[1]
+    assert "0.25 USD unconfirmed" in row
 
 
 def test_why_names_a_cheap_refused_conversation_and_the_remainder():

@@ -110,13 +110,18 @@ def group_lines(by: str, groups: Sequence[BillGroup]) -> list[str]:
         "cost": [format_cost(group.cost_microusd) for group in groups],
         "energy": [joules(group.energy_uj) for group in groups],
     }
-    notes = [escaped(", ".join(filter(None, [g.refusal, labels_text(g.labels)]))) for g in groups]
+    notes = list(map(_group_notes, groups))
     table = [
         Column(title=label(by), cells=[escaped(g.name) for g in groups], rank=0, justify="left"),
         *(Column(title=title, cells=cells, rank=0) for title, cells in columns.items()),
         Column(title="notes", cells=notes, rank=0, justify="left"),
     ]
     return plain_lines(table, None)
+
+
+def _group_notes(group: BillGroup) -> str:
+    assumed = f"{format_cost(cost)} unconfirmed" if (cost := group.unconfirmed_microusd) else ""
+    return escaped(", ".join(filter(None, [assumed, group.refusal, labels_text(group.labels)])))
 
 
 class CallTable:

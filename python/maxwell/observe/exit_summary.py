@@ -17,6 +17,7 @@ from maxwell.observe.model_call_format import (
     job_models,
     omissions,
     overrun_lines,
+    shown_models,
     spending_line,
     total_energy_line,
 )
@@ -103,7 +104,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
 
 def _totals(process: ProcessRecord, accuracy: str, advice: str) -> tuple[str, str]:
     """Returns a line each for dollars and energy, with the advice beside the limit it concerns."""
-    models, limit_uj = job_models(process), process.energy_max_uj
+    models, limit_uj = shown_models(process), process.energy_max_uj
     total_uj = process.used_uj if limit_uj or process.prior else process.total_energy_uj
     dollars = spending_line(models, process.spend_max_microusd)
     energy = total_energy_line(models, total_uj, limit_uj, accuracy)

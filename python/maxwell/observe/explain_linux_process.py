@@ -197,7 +197,11 @@ def describe_replies(process: ProcessRecord) -> list[str]:
 
 def describe_model_calls(process: ProcessRecord) -> list[str]:
     """Formats a command's model call charges and warnings as sentences."""
-    lines = [*call_lines(process), *(f"warning: {text}" for text in process.warnings)]
+    lines = call_lines(process)
+    for text in process.warnings:
+        reason = text.partition(" was refused: ")[2]
+        if not (reason and any(reason in line for line in lines)):
+            lines.append(f"warning: {text}")
     lines += filter(None, [cut_notice([process])])
     return [f"{line[:1].upper()}{line[1:]}." for line in lines]
 

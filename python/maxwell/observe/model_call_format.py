@@ -103,7 +103,7 @@ def conversation_lines(process: ProcessRecord) -> list[str]:
 
 def call_details(process: ProcessRecord, cost: str = "") -> list[str]:
     """Returns the energy of a job's calls, followed by `cost`, then a line for each model."""
-    models = job_models(process)
+    models = shown_models(process)
     sums = total(models)
     names = Counter(model.model for model in models)
     lines = ["no model call was allowed" if sums.refused else "no model call has been served"]
@@ -191,6 +191,13 @@ def confirmed_split(bill: ModelBill) -> str:
 def job_models(process: ProcessRecord) -> Sequence[ModelBill]:
     """Returns a job's bills over all attempts."""
     return process.models if process.prior is None else process.prior.plus(0, process.models).models
+
+
+def shown_models(process: ProcessRecord) -> list[ModelBill]:
+    """Returns a job's bills without the refusal reasons that `conversation_lines` states."""
+    stated = [one.refusal for one in process.conversations.refused] if process.conversations else []
+    models = job_models(process)
+    return [msgspec.structs.replace(m, refusal="") if m.refusal in stated else m for m in models]
 
 
 def _location(models: Sequence[ModelBill]) -> str:

@@ -44,7 +44,7 @@ def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
     if bill.may_have_reached(config.own_spend_max_microusd):
         return "spend_max", "--spend-max"
     if bill.may_have_reached(config.conversation_spend_max_microusd):
-        return "spend_max", "--conversation-spend-max"
+        return "spend_max", "--conversation-spend-max or another limit"
     if config.total_spend_max_microusd is not None:
         return "spend_max", "--total-spend-max or another limit"
     return "budget_exhausted", "its energy, a grant or a daily limit"

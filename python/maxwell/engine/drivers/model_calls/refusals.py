@@ -40,7 +40,7 @@ class RefusedCall(NamedTuple):
     @property
     def message(self) -> str:
         """The error message for the client."""
-        text = f"the run's budget does not allow this call: {self.shortfall}"
+        text = f"the Maxwell budget does not allow this call: {self.shortfall}"
         return (
             f"{text}; the smallest limit that allows it: {self.options}" if self.options else text
         )

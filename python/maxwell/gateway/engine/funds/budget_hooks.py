@@ -60,5 +60,5 @@ class PurseOwner:
 
     def explain(self, refused: CallStep) -> str:
         """Returns the error message for a call that was rejected for insufficient funds."""
-        text = f"the run's budget does not allow this call: {refusal_text(refused)}"
+        text = f"the Maxwell budget does not allow this call: {refusal_text(refused)}"
         return f"{text}; request a larger sub-budget" if refused.purse else text
