@@ -29,6 +29,13 @@ def test_some_finish(kind):
     assert mean(limited(load, 57, has_policy=False).finished for load in loads) < 4
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_some_finish_if_every_step_is_delegated(seed):
+    load = Workload(seed, steps=3, child_steps=5, child_period=1)
+    assert limited(load, 57).finished >= 8
+    assert limited(load, 110).finished == 20
+
+
 @pytest.mark.parametrize("output_max", [3_000, 130_000])
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(1, 5))

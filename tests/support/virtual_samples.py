@@ -23,6 +23,7 @@ class Workload:
     tools: tuple = ("lookup",)
     last_tools: tuple = ()
     child_steps: int = 0
+    child_period: int = 3
     has_grader: bool = False
     has_barrier: bool = False
     has_endless: bool = False
@@ -95,7 +96,7 @@ class Evaluation:
             yield from self._call(random, number, 200 + step * load.growth, tools)
             if step == steps:
                 break
-            if child_steps and step % 3 == 2:
+            if child_steps and step % load.child_period == load.child_period - 1:
                 yield from self._converse(random, child_steps, 0)
             if load.has_barrier and len(self._barrier) + 1 < load.workers:
                 yield self._barrier

@@ -48,6 +48,8 @@ class _Conversation:
     """The tools of its last reply, until the next call."""
     is_admitted: bool = False
     is_looping: bool = False
+    is_deputy: bool = False
+    """Whether it is a sub-agent that competes for funds in its parent's place."""
 
 
 class FinishingOrder:
@@ -86,7 +88,7 @@ class FinishingOrder:
         now_ns = self._clock()
         one = self._open.get(number) or self._ended.pop(number, None)
         if one is None:
-            parent = next(reversed(self._idle.values()), None)
+            parent = next((p for p in reversed(self._idle.values()) if p.tools is not None), None)
             after_ns = max(now_ns - _REACTION_NS, self._finished_ns)
             is_child = bool(parent and parent.tools and parent.idle_since_ns > after_ns)
             one = _Conversation(number, now_ns, not self._forecast.continued, is_child)
@@ -165,7 +167,7 @@ class FinishingOrder:
         if is_refused:
             self._end(one)
         elif one.tools is not None and self._forecast.is_last(one.tools):
-            if one.steps == 1 or self._is_child(one):
+            if one.steps == 1 or one.is_deputy or self._is_child(one):
                 self._forecast.on_side_work(
                     0 if one.is_first_wave and one.steps == 1 else one.spent
                 )
@@ -204,7 +206,16 @@ class FinishingOrder:
         # A later first call may be a grader's, without which a finished sample is lost.
         is_sample = one.is_first_wave or (self._has_pool and not self._forecast.side_work)
         is_single = not (one.steps or (is_sample and self._forecast.do_most_continue))
+        if one.steps == 1 and self._claimed > funds and self._is_child(one):
+            self._replace_parent(one)
         return one.least <= funds and (is_single or self._is_child(one))
+
+    def _replace_parent(self, child: _Conversation) -> None:
+        """Drops the claim of a parent that delegated in its first call, which nothing held."""
+        earlier = (p for p in reversed(self._idle.values()) if p.idle_since_ns <= child.began_ns)
+        if (parent := next(earlier)).steps == 1:
+            child.may_be_child, child.is_deputy = False, True
+            self._end(self._idle.pop(parent.number))
 
     def _is_child(self, one: _Conversation) -> bool:
         """Returns whether another conversation has waited for a tool since this one began."""
@@ -240,7 +251,7 @@ class FinishingOrder:
     def _end_silent(self, now_ns: int) -> None:
         while one := next(iter(self._idle.values()), None):
             since_ns = one.idle_since_ns
-            if self._has_parents and now_ns - since_ns < _CHILD_NS_MAX:
+            if (self._has_parents or one.steps == 1) and now_ns - since_ns < _CHILD_NS_MAX:
                 since_ns = now_ns if self._busy_children else max(since_ns, self._child_ns)
             is_due = now_ns - since_ns > self._forecast.patience_ns
             if not is_due and len(self._idle) <= ENDED_MAX:
