@@ -15,7 +15,7 @@ def test_default_energy_names_the_extra_only_if_it_is_missing(monkeypatch):
 
 
 def test_a_task_killed_before_its_first_call_is_not_said_to_bypass_the_gateway():
-    config = SimpleNamespace(model_servers=(), spend_max_microusd=1, confine=False, batch_name="b")
+    config = SimpleNamespace(model_servers=(), limits_cost=True, confine=False, batch_name="b")
     assert exit_warnings(config, [], is_killed=True) == []
     assert "bypass" in exit_warnings(config, [])[0]
     config.batch_name = ""

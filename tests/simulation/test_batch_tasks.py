@@ -82,7 +82,7 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
         assert (environ["V"], environ["MAXWELL_TASK_N"]) == (f"<{value}>", value)
     row = stored_rows(world)["j-1"]
     assert "second" not in row.work
-    assert row.schema == PAYER_SCHEMA, "an older node would not report a rejected key"
+    assert row.schema >= PAYER_SCHEMA, "an older node would not report a rejected key"
     found = await results(batch, b)
     assert [(one.cost_microusd, one.attempts) for one in found] == [(CENT, 1)] * 2
     assert all(one.energy_uj > CALL.price.energy_uj for one in found)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import CANCEL_VARIABLE
-from maxwell.gateway.shared.providers import listed_names, provider_spec
+from maxwell.gateway.shared.providers import PROVIDERS, listed_names, provider_spec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -30,11 +30,12 @@ def cancelling_providers(
         ConfigError: MX1050 if the setting names an unknown provider.
     """
     named = listed_names(environ, CANCEL_VARIABLE)
-    if unknown := named - providers.keys():
+    known = dict.fromkeys([*PROVIDERS, *providers])
+    if unknown := named - known.keys():
         raise ConfigError(
             f"{CANCEL_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
             code="MX1050",
-            hint=f"use one of: {', '.join(providers)}",
+            hint=f"use one of: {', '.join(known)}",
         )
     return frozenset(
         name

@@ -43,7 +43,7 @@ class ReplyDigest(msgspec.Struct):
     def add_undecoded(self, sample: bytes, events: bytes) -> None:
         """Takes in stream events that differ from the event `sample` only in their text."""
         for key in () if _THOUGHT.search(sample) else _TEXT_KEY.finditer(sample):
-            pieces = re.findall(key[0] + rb'([^"\\]*+(?:\\.[^"\\]*+)*+)', events)
+            pieces = re.findall(key[0] + rb'([^"\\]*+(?>\\.[^"\\]*+)*+)', events)
             with suppress(ValueError):
                 text = msgspec.json.decode(b'"%b"' % b"".join(pieces), type=str)
                 self.add_text(text, is_argument=bool(key[1]))
