@@ -12,7 +12,6 @@ from maxwell import connect_sync
 from maxwell.api.models import NewGrant
 from maxwell.client import requests
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE
-from maxwell.errors import ConfigError
 from maxwell.records.task_results import TaskList
 from support.program import await_true
 from support.provider import serving
@@ -143,7 +142,7 @@ def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_pat
 
 
 @pytest.mark.extended
-def test_attempts_are_numbered_and_an_escalation_stays_on_its_node(cluster, tmp_path):
+def test_attempts_are_numbered_in_retries_and_escalations(cluster, tmp_path):
     command = ["sh", "-c", 'echo "$0"; test "$0" = 2', "{attempt}"]
     terms = {"tasks": ["a"], "cwd": tmp_path, "env": {}}
     with connect_sync(cluster.worker.state) as worker, connect_sync(cluster.home.state) as home:
@@ -152,5 +151,5 @@ def test_attempts_are_numbered_and_an_escalation_stays_on_its_node(cluster, tmp_
         assert worker.submit(command, name="up", escalate="m=a,b", **terms).wait().exit_code == 0
         for node, name in ((worker, "carried-1"), (worker, "up-1"), (home, "up-1")):
             assert [line.strip() for line in node.process(name).logs(previous=True)] == ["1"]
-        with pytest.raises(ConfigError, match="cannot be used with --carry"):
-            worker.submit(command, escalate="m=a,b", carry=True, **terms)
+        batch = worker.submit(command, name="spread", escalate="m=a,b", carry=True, **terms)
+        assert [step.solved for step in batch.wait().batch.steps] == [0, 1]

@@ -156,6 +156,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Empty without an escalation."""
     curve: tuple[CurvePoint, ...] = ()
     """Solved tasks against cost, in up to 64 points; empty without a task list."""
+    avoided_nodes: dict[str, int] = {}
+    """The nodes that get its jobs only if no other can, with their failures in a row."""
 
     @property
     def retryable(self) -> int:

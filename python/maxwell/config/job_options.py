@@ -432,7 +432,7 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "escalate", schema=6, read=lambda table, key: table.text(key, default=""),
-        requires=("count", None), is_grantable=True, pins="always",
+        requires=("count", None), is_grantable=True, pins="unless_carried",
         flag=Flag("--escalate", "NAME=VALUE,…", BATCHES, "submit",
             "Run each of --tasks with the first value as {NAME}, and each unsolved one again with "
             "the next."),

@@ -51,6 +51,7 @@ def detail_lines(batch: Process) -> list[str]:
         f"{count:,} {words}" if words == CAUSE_WORDS["loop"] else f"{count:,} failed: {words}"
         for words, count in _failures(progress)
     ]
+    lines += _avoided_lines(progress)
     if progress.cancelled:
         lines.append(f"{progress.cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")
     if progress.total_spend_max_microusd is not None:
@@ -73,6 +74,13 @@ def detail_lines(batch: Process) -> list[str]:
         job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
         lines.append(f"for the first failure, see `maxwell why {job}` and `maxwell logs {job}`")
     return lines
+
+
+def _avoided_lines(progress: BatchProgress) -> list[str]:
+    return [
+        f"{count:,} in a row failed on node {node}, which the batch avoids if it can"
+        for node, count in progress.avoided_nodes.items()
+    ]
 
 
 def step_label(progress: BatchProgress, step: int) -> str:
@@ -104,6 +112,7 @@ def retry_hint(batch: Process) -> str:
         text += f" ({'; '.join(failures[:3])}{'; …' if failures[3:] else ''})"
     if not progress.retryable:
         return f"{text} on any step"
+    text = "; ".join((text, *_avoided_lines(progress)))
     return text if cut_warning(batch) else f"{text}; {_retry_advice(batch, 'to continue, ')}"
 
 

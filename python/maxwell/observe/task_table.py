@@ -31,6 +31,10 @@ _USAGE_TITLES: Final = (
 _MEASURED_ROWS: Final = 1_000
 
 
+def _nodes(task: Task) -> list[str]:
+    return [attempt.node for attempt in task.result.history if attempt.node]
+
+
 class TaskTable:
     """Exports tasks whose list has `columns`, with their usage on each of `steps` steps.
 
@@ -40,8 +44,9 @@ class TaskTable:
     def __init__(self, columns: Iterable[str], steps: int = 0) -> None:
         self._steps = range(steps)
         per_step = [f"step_{step + 1}_{name}" for step in self._steps for name in _STEP_COLUMNS]
+        last = (*per_step, "attempt_nodes")
         self._columns = tuple(columns)
-        own = {"index", "name", *RESULT_COLUMNS, *per_step}
+        own = {"index", "name", *RESULT_COLUMNS, *last}
         taken = own | set(self._columns)
         self._titles: list[str] = []
         for column in self._columns:
@@ -50,7 +55,7 @@ class TaskTable:
                 title = f"task_{title}"
             taken.add(title)
             self._titles.append(title)
-        self.header: Final = ("index", "name", *self._titles, *RESULT_COLUMNS, *per_step)
+        self.header: Final = ("index", "name", *self._titles, *RESULT_COLUMNS, *last)
 
     def csv_header(self) -> bytes:
         """Starts with a byte order mark, which makes spreadsheets read the file as UTF-8."""
@@ -85,13 +90,15 @@ class TaskTable:
             own = [attempt for attempt in task.result.history if attempt.step == step]
             row += (len(own), sum(attempt.verdict == "solved" for attempt in own))
             row += (sum(one.cost_microusd for one in own), sum(one.energy_uj for one in own))
-        return row
+        return (*row, " ".join(_nodes(task)))
 
     def _cells(self, task: Task) -> Sequence[str]:
         result = task.result
         counts = (result.attempts, result.calls, result.input_tokens, result.output_tokens)
         costs = (result.cost_microusd, result.unconfirmed_microusd)
         cause = ": ".join(filter(None, (result.cause, result.reason)))
+        if nodes := _nodes(task):
+            cause = f"{cause} (ran on {', '.join(nodes)})".lstrip()
         return (
             str(task.index),
             task.name,

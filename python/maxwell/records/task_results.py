@@ -51,6 +51,8 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     verdict: Literal["solved", "unsolved", "interrupted"]
     reason: str = ""
     pid: int = 0
+    node: str = ""
+    """Where it ended, if the batch is portable."""
     calls: int = 0
     cost_microusd: int = 0
     energy_uj: int = 0

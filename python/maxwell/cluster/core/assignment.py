@@ -252,7 +252,7 @@ def _is_tied(row: JobRow) -> bool:
     return is_first_start or row.vm_checkpoint is not None
 
 
-def _drawback(row: JobRow, node: NodeRow) -> tuple[bool, int]:
-    """Returns whether a node is too small for a job, and how recently the job failed there."""
+def _drawback(row: JobRow, node: NodeRow) -> tuple[bool, bool, int]:
+    """Returns whether a node is too small or avoided, and how recently a job failed there."""
     recency = row.failed_on.index(node.name) + 1 if node.name in row.failed_on else 0
-    return 0 < node.memory_bytes < row.memory_bytes, recency
+    return 0 < node.memory_bytes < row.memory_bytes, node.name in row.avoided, recency

@@ -16,6 +16,8 @@ QUEUE_SCHEMA: Final = 5
 """The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
 PAYER_SCHEMA: Final = 6
 """The first schema whose nodes reserve model calls on the paying account's node."""
+ESCALATION_SCHEMA: Final = 7
+"""The first schema whose nodes can take over a batch that escalates."""
 # No row holds an option that always pins its job.
 SCHEMA_VERSION: Final = max(PAYER_SCHEMA, *(o.schema for o in JOB_OPTIONS if o.pins != "always"))
 """The newest row schema that this release supports; see `row_versions`."""
@@ -294,6 +296,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether the job joins a node's auction without waiting for cores. Also droppable."""
     failed_on: tuple[str, ...] = ()
     """The nodes of the latest failed attempts, which a retry avoids. Also droppable."""
+    avoided: tuple[str, ...] = ()
+    """The nodes on which its batch fails. Also droppable."""
     is_paused: bool = False
     """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
     is_paced: bool = False

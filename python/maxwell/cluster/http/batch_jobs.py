@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.env_encryption import EnvEncryption
     from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock
 
 _BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max", "total_spend_max")
@@ -54,16 +55,17 @@ class Batch:
         cancellation = self.state.cancellation
         return cancellation.reason if cancellation and cancellation.outcome == "killed" else None
 
-    def filled(self, values: list[str], attempt: int, encryption: EnvEncryption) -> JobRow:
+    def filled(self, values: list[str], result: TaskResult, encryption: EnvEncryption) -> JobRow:
         """Returns the template with the values of one task.
 
         Raises:
             ConfigError: MX1006 if they make the job too large for a row.
         """
         assert self.tasks is not None
-        tasks = self.tasks.for_attempt("", attempt)
         spec = encryption.submission_of(self.template)
         process = dict(spec.process or {})
+        escalate = str(process.pop("escalate", ""))
+        tasks = self.tasks.for_attempt(escalate, result.next_attempt, result.next_step)
         for key in process.keys() & {"command", "args"}:
             process[key] = tasks.fill(cast("list[str]", process[key]), values)
         env = cast("dict[str, str]", process.get("env", {}))
@@ -75,6 +77,10 @@ class Batch:
                 code="MX1006",
             )
         row = encryption.encrypt_row(replace(self.template, work=work, encrypted_env=""))
+        if escalate:  # It repeats what a node has interrupted, preferably elsewhere.
+            nodes = tuple(one.node for one in result.history[-1:] if one.verdict == "interrupted")
+            restart = "lost" if row.restart == "never" else row.restart
+            row = replace(row, restart=restart, failed_on=nodes)
         return replace(row, warnings=tuple(dict.fromkeys(row.warnings)))
 
 
@@ -82,17 +88,20 @@ class BatchJob:
     """One index of a batch. Every node derives the same name and ID for it.
 
     Attributes:
+        attempt: its number if the batch escalates, and otherwise 0.
         may_exist: whether an earlier try, process or holder may have created its row.
         is_stored: whether its row has been seen, so that it must not be created again.
         is_funded: whether it may hold credits.
         task: creates its row or kills it.
     """
 
-    def __init__(self, batch: Batch, index: int, *, may_exist: bool) -> None:
+    def __init__(self, batch: Batch, index: int, attempt: int = 0, *, may_exist: bool) -> None:
         self.batch: Final = batch
         self.index: Final = index
         self.name: Final = member_name(batch.state.name.partition("@")[0], index)
-        self.id: Final = hashlib.sha256(f"{batch.template.id}\n{index}".encode()).hexdigest()[:32]
+        self.attempt: Final = attempt
+        key = f"{batch.template.id}\n{index}" + (f"\n{attempt}" if attempt else "")
+        self.id: Final = hashlib.sha256(key.encode()).hexdigest()[:32]
         self.may_exist = self.is_funded = may_exist
         self.is_stored = False
         self.task: asyncio.Task[None] | None = None
@@ -112,6 +121,7 @@ class BatchJob:
             id=self.id,
             batch=self.batch.state.name,
             grants=(share,),
+            avoided=self.batch.state.avoided_nodes,
             has_daily_limit=self.batch.state.has_daily_limit,
             work=msgspec.json.encode(replace(spec, process=process)).decode(),
             made_at=clock.utc_text(),

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -205,7 +206,8 @@ class BatchSubmitter:
         waits = {n: text for n, b in self._batches.items() if (text := b.wait_reason)}
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
-        response = await self._engine.request(request, ClusterBatches)
+        busy = {b.state.number: self._busy_nodes(b) for b in {job.batch for job in exits}}
+        response = await self._engine.request(replace(request, busy_nodes=busy), ClusterBatches)
         self._is_admitting = response.is_admitting
         for job in exits:
             self._forget(job)
@@ -228,6 +230,10 @@ class BatchSubmitter:
             self._wakeup.set()
         for batch in ended:
             await member.billing.shares.release_range(batch.template)
+
+    def _busy_nodes(self, batch: Batch) -> list[str]:
+        rows = map(self._stored, batch.jobs.values())
+        return sorted({row.node for row in rows if row and row.node and row.state != "ended"})
 
     def _poll(self) -> None:
         """Looks for the changes that no row update announces."""
@@ -262,17 +268,21 @@ class BatchSubmitter:
         elif state.template:  # Its total may have been raised.
             batch.template = msgspec.json.decode(state.template, type=JobRow)
         is_cancelled = state.cancellation != batch.state.cancellation
+        avoids_others = state.avoided_nodes != batch.state.avoided_nodes
         batch.state = replace(state, template="", tasks=None, active=[])
         if state.template:
             for index in batch.jobs.keys() - state.active:
                 self._forget(batch.jobs[index])
         for index in state.active:
+            attempt = state.attempts.get(index, 0)
+            if index in batch.jobs and batch.jobs[index].attempt != attempt:
+                self._forget(batch.jobs[index])
             if index not in batch.jobs:
-                job = BatchJob(batch, index, may_exist=bool(state.template))
+                job = BatchJob(batch, index, attempt, may_exist=bool(state.template))
                 batch.jobs[index] = self._jobs[job.id] = job
                 batch.waiting.add(index)
                 self._check(job)
-        if is_cancelled:
+        if is_cancelled or avoids_others:
             self._polled_ms = 0
         if state.startable:
             self._window.request(batch)
@@ -312,6 +322,9 @@ class BatchSubmitter:
         job.is_stored = job.is_funded = True
         if row.state == "waiting":
             batch.waiting.add(job.index)
+            if row.avoided != (nodes := batch.state.avoided_nodes):
+                self._member.reconciler.amend(row.name, row.id, partial(replace, avoided=nodes))
+                self._member.wake()
         elif job.index in batch.waiting:
             batch.waiting.remove(job.index)
             if batch.state.startable:
@@ -347,6 +360,7 @@ class BatchSubmitter:
     ) -> None:
         state = job.batch.state
         result = BatchJobExit(state.name, state.number, job.index, status, cancellation, problem)
+        result = replace(result, attempt=job.attempt)
         self._exits.setdefault(job, replace(result, provisional_id=job.id if may_change else ""))
         job.batch.waiting.discard(job.index)
         self._window.request(job.batch)  # The same transaction can refill the slot.
@@ -406,7 +420,7 @@ class BatchSubmitter:
         request = GetTasks(job.batch.state.name, job.index - 1, count_max=1)
         (task,) = (await self._engine.request(request, TaskPage)).tasks
         values = [task.values[column] for column in job.batch.tasks.columns]
-        row = job.batch.filled(values, task.result.next_attempt, self._member.env)
+        row = job.batch.filled(values, task.result, self._member.env)
         check_new_job(row, self._member.relay.payload_bytes_max)
         return row
 

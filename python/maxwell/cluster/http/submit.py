@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA, JobRow, VmJob
+from maxwell.cluster.core.state_schema import ESCALATION_SCHEMA, PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
     check_can_limit,
@@ -180,12 +180,6 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
-        if submission.carry and "escalate" in (submission.process or {}):
-            raise ConfigError(
-                "escalate: cannot be used with --carry, because the batch stays on its node",
-                code="MX1009",
-                hint="omit --carry",
-            )
         if limit := await self._pinning_limit(submission):
             if directory is not None:
                 raise forwarded_command_error(limit, self._member.name)
@@ -213,8 +207,10 @@ class SubmissionRouter:
         process = submission.process or {}
         could_move = "command" in process and (submission.carry or is_plain_vm(submission))
         account = process.get("account", DEFAULT_ACCOUNT)
-        is_upgraded = self._member.reconciler.membership.ring.schema >= PAYER_SCHEMA
-        if is_upgraded or not isinstance(account, str):
+        schema = self._member.reconciler.membership.ring.schema
+        if could_move and "escalate" in process and schema < ESCALATION_SCHEMA:
+            return "the batch has --escalate"
+        if schema >= PAYER_SCHEMA or not isinstance(account, str):
             return ""
         if could_move and await self._member.billing.has_daily_limit(account):
             return f"account {account!r} has a daily limit"

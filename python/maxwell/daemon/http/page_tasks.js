@@ -10,6 +10,7 @@ function batchDetails(batch) {
   const waitedFor = kind => ({ funds: "funds", overload: "an overloaded provider" })[kind] ?? `the limit on ${kind.replaceAll("_", " ")}`;
   return [
     ...largestFirst(progress.failures).map(([cause, count]) => `${integer(count)} ${cause === "loop" ? "" : "failed: "}${CAUSE_WORDS[cause] ?? cause}`),
+    ...largestFirst(progress.avoided_nodes).map(([node, count]) => `${integer(count)} in a row failed on node ${node}, which the batch avoids if it can`),
     progress.cancelled && `${integer(progress.cancelled)} cancelled: ${batch.reason ?? "the batch is ending"}`,
     (spent || limit) && `Spent ${money(spent)}${limit ? ` of ${money(Number(limit))}` : ""}${confirmedSplit(batch)}`,
     progress.succeeded && `Per successful task: ${spent ? `${money(spent / progress.succeeded)} and ` : ""}${energy(used / progress.succeeded)}`,
@@ -72,14 +73,16 @@ class TaskView {
       line.append(...cells.map(text => make(tag, "", text)));
       return line;
     };
+    const nodes = result => (result.history ?? []).map(attempt => attempt.node).filter(Boolean).join(", ");
+    const ifPortable = tasks.some(task => nodes(task.result)) ? cell => [cell] : () => [];
     const cells = ({ name, values, result }) => {
       const number = key => Number(result[key] ?? 0);
       return [name.split("@")[0], ...columns.map(column => short(values[column] ?? "")),
         result.cause === "loop" ? "stopped" : result.outcome, result.reason ?? "",
         integer(number("attempts")), integer(number("input_tokens") + number("output_tokens")), money(number("cost_microusd")),
-        energy(number("energy_uj")), String(round(number("bits_q32") / 2 ** 32))];
+        energy(number("energy_uj")), String(round(number("bits_q32") / 2 ** 32)), ...ifPortable(nodes(result))];
     };
-    const titles = ["Job", ...columns, "Outcome", "Cause", "Attempts", "Tokens", "Model cost", "Energy", "Verified bits"];
+    const titles = ["Job", ...columns, "Outcome", "Cause", "Attempts", "Tokens", "Model cost", "Energy", "Verified bits", ...ifPortable("Nodes")];
     $("tasks").replaceChildren(row("th", titles), ...tasks.map(task => row("td", cells(task))));
     setText($("tasks-count"), (tasks.length < count ? `the first ${integer(tasks.length)} of ` : "") + integer(count) + problem);
   }

@@ -107,6 +107,8 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     """Why the job could not be submitted."""
     provisional_id: str = ""
     """The job's ID, if `status` is a failure that a node's return can change."""
+    attempt: int = 0
+    """Its entry in `ClusterBatch.attempts`."""
 
 
 class ProvisionalJob(msgspec.Struct, frozen=True):
@@ -132,7 +134,7 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
 
     exits: list[BatchJobExit]
     last_indexes: dict[int, int] = {}
-    """The index up to which jobs should leave the queue if they may, by batch number."""
+    """The `BatchCursor.position` up to which jobs should leave the queue if they may, by batch number."""
     is_full: bool = False
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}
@@ -140,6 +142,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     held: set[int] = set()
     """The numbers of the batches whose next job waits for room at the model provider."""
     corrections: list[Correction] = []
+    busy_nodes: dict[int, list[str]] = {}
+    """The nodes that run jobs of the batches in `exits`, by batch number."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
@@ -152,6 +156,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     """Empty if an earlier response had it. `active` then lists only the new indexes."""
     active: list[int]
     last_index: int
+    """Its `BatchCursor.position`."""
     queued: int
     startable: bool
     """Whether the next job may leave the queue now."""
@@ -159,6 +164,9 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     tasks: TaskTemplate | None = None
     """Sent with `template`. `GetTasks` has each job's values."""
     has_daily_limit: bool = False
+    attempts: dict[int, int] = {}
+    """The attempt's number for each of `active`, if the batch escalates."""
+    avoided_nodes: tuple[str, ...] = ()
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

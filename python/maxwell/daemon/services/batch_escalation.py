@@ -31,12 +31,16 @@ _STEP_FACTOR_MAX: Final = 40
 """How much more than the first step a later one has cost in recorded runs."""
 
 
-def requeued(result: TaskResult, step_count: int) -> TaskResult:
+def requeued(result: TaskResult, step_count: int, *, blames_node: bool = False) -> TaskResult:
     """Marks a failed task as queued if it has another step, or if its node interrupted it."""
+    if blames_node and step_count:
+        last = replace(result.history[-1], verdict="interrupted")
+        result = replace(result, history=(*result.history[:-1], last))
     if result.outcome != "failed" or result.next_step >= step_count:
         return result
     verdicts = [attempt.verdict for attempt in result.history[-_INTERRUPTIONS_MAX:]]
-    repeats = result.cause in _NODE_CAUSES and verdicts.count("interrupted") < _INTERRUPTIONS_MAX
+    blames_node |= result.cause in _NODE_CAUSES
+    repeats = blames_node and verdicts.count("interrupted") < _INTERRUPTIONS_MAX
     return replace(result, outcome="queued") if repeats or verdicts[-1] == "unsolved" else result
 
 
@@ -81,12 +85,15 @@ class StepQueues:
         if result.outcome == "queued":
             self._push(index, result)
 
-    def next_step(self, config: ProcessConfig, spent_microusd: int) -> int | None:
+    def next_step(
+        self, config: ProcessConfig, spent_microusd: int, withheld_microusd: int = 0
+    ) -> int | None:
         """Returns the step to start an attempt of, or None if the total has no room for it."""
         ranked = self._ranked(config.count)
         if (limit := config.total_spend_max_microusd) is None:
             return ranked[0]
-        left, costs = limit - spent_microusd, self._costs_microusd(spent_microusd)
+        left = limit - spent_microusd - withheld_microusd
+        costs = self._costs_microusd(spent_microusd)
         step = next((step for step in ranked if self._fits(step, costs[step], left)), None)
         reserve = RUNNING_FACTOR * sum(costs[n] * count for n, count in self._running.items())
         if step is None or costs[step] + reserve > left:

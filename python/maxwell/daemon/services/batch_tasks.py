@@ -161,6 +161,9 @@ class BatchTasks:
         tasks = template.tasks.for_attempt(config.escalate, result.next_attempt, result.next_step)
         return tasks.apply(config, row)
 
+    def next_attempt(self, batch: str, index: int) -> int:
+        return (self._store.result(batch, index) or _QUEUED).next_attempt
+
     def has_succeeded(self, batch: str, index: int) -> bool:
         return (self._store.result(batch, index) or _QUEUED).outcome == "succeeded"
 
@@ -172,14 +175,21 @@ class BatchTasks:
             self._store.set_result(template.config.name, index, result)
 
     def end_job(
-        self, template: BatchTemplate, index: int, exited: Process | None, problem: str
+        self,
+        template: BatchTemplate,
+        index: int,
+        exited: Process | None,
+        problem: str,
+        *,
+        may_requeue: bool = True,
+        blames_node: bool = False,
     ) -> TaskResult:
         """Stores and returns the result of a task whose job will not restart."""
         name = template.config.name
         before = self._store.result(name, index)
-        result = requeued(
-            task_result(template, exited, before, problem), len(_values(template.config))
-        )
+        result = task_result(template, exited, before, problem)
+        if may_requeue and self._store.provisional(name, index) is None:
+            result = requeued(result, len(_values(template.config)), blames_node=blames_node)
         if self._own_record(template):
             self._store.set_result(name, index, result)
         return result

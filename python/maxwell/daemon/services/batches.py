@@ -10,7 +10,7 @@ index. If a batch escalates, its `StepQueues` choose the next index.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -33,7 +33,8 @@ from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.services.batch_total_raise import raised_job, raised_template
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
-from maxwell.daemon.storage.task_outcomes import BLOCKERS, blocker_of
+from maxwell.daemon.storage.node_tallies import avoided_nodes, count_job, may_be_to_blame
+from maxwell.daemon.storage.task_outcomes import BLOCKERS, blocker_of, is_early, tests_its_node
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
@@ -95,6 +96,8 @@ class _Batch:
     """None unless it escalates."""
     newest_index: int = 0
     """The task that `queues` chose last."""
+    taken: list[int] = field(default_factory=list[int])
+    """The indexes that `sync` has taken and not yet reported."""
 
     @property
     def config(self) -> ProcessConfig:
@@ -126,6 +129,14 @@ class _Batch:
         if now_s >= self.held_until_s:
             self.held_from_s = now_s
         self.held_until_s = now_s + HELD_GAP_S
+
+    def count_on_node(self, exited: api.Process, busy_nodes: list[str]) -> bool:
+        """Counts a cluster job's result, and returns whether its node may have made it fail."""
+        if not (exited.node and tests_its_node(exited)):
+            return False
+        nodes, failed = self.cursor.nodes, exited.outcome != "finished" or bool(exited.exit_code)
+        count_job(nodes, exited.node, failed=failed, is_early=is_early(self.config, exited))
+        return may_be_to_blame(nodes, exited.node, busy_nodes)
 
     def status(self, clock: Clock, bytes_max: int = TEXT_BYTES_MAX) -> api.Process:
         status = batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
@@ -444,6 +455,7 @@ class BatchManager:
             if (cursor.succeeded, cursor.failed) != (batch.cursor.succeeded, batch.cursor.failed):
                 self._persistent.tasks.forget(name)  # The results of some tasks are missing.
             batch.cursor, batch.synced = cursor, None  # Waiting clients follow its number.
+            batch.queues = self.tasks.step_queues(name, cursor)
             totals = [one.total_spend_max_microusd or 0 for one in (batch.config, template.config)]
             if min(totals) < max(totals):  # One of the two nodes has raised it.
                 self.raise_total(name, max(totals))
@@ -485,6 +497,8 @@ class BatchManager:
         if name in self._batches or name in self.finished:
             self._persistent.tasks.put(name, record, rows, results, provisional)
             self._limit_provisional_jobs(name)
+        if (batch := self._batches.get(name)) is not None:
+            batch.queues = self.tasks.step_queues(name, batch.cursor)
 
     def drop(self, name: str) -> None:
         """Forgets a batch that another node now holds. Its jobs keep running."""
@@ -528,11 +542,14 @@ class BatchManager:
             return False
         return not batch.is_delayed(self._clock)
 
+    def _next_step(self, config: ProcessConfig, queues: StepQueues) -> int | None:
+        spent = self._totals.spent_microusd(config.name)
+        return queues.next_step(config, spent, self._totals.withheld_microusd.get(config.name, 0))
+
     def _take_index(self, batch: _Batch) -> int:
         cursor = batch.cursor
         if batch.queues is not None:
-            spent = self._totals.spent_microusd(batch.config.name)
-            step = batch.queues.next_step(batch.config, spent)
+            step = self._next_step(batch.config, batch.queues)
             assert step is not None, "BUG: the total was not checked"
             batch.newest_index = batch.queues.take(step)
             self._save(batch)
@@ -580,7 +597,7 @@ class BatchManager:
         name, totals = batch.config.name, self._totals
         spent, withheld = totals.spent_microusd(name), totals.withheld_microusd.get(name, 0)
         if batch.queues is not None:
-            return batch.queues.next_step(batch.config, spent) is not None
+            return self._next_step(batch.config, batch.queues) is not None
         return total_has_room(batch.config, batch.cursor, spent, withheld)
 
     def _check_total(self, batch: _Batch) -> bool:
@@ -670,16 +687,25 @@ class BatchManager:
             self._save(batch)
 
     def _end_job(
-        self, batch: _Batch, index: int, exited: api.Process | None, problem: str = ""
+        self,
+        batch: _Batch,
+        index: int,
+        exited: api.Process | None,
+        problem: str = "",
+        *,
+        blames_node: bool = False,
     ) -> None:
         """Records a job's result, and cancels the queue if no further job can succeed."""
-        result, cursor = self.tasks.end_job(batch.template, index, exited, problem), batch.cursor
+        result = self.tasks.end_job(batch.template, index, exited, problem, blames_node=blames_node)
+        cursor, in_row = batch.cursor, batch.cursor.failures_in_row
         cursor.finish(index, exited, result)
         if batch.template.tasks is not None:
             cursor.add_curve_point(result.history[-1].step)
         if batch.queues is not None:
             batch.queues.finish(index, result)
-        if result.outcome != "succeeded" and batch.has_queued:
+        if blames_node:
+            cursor.failures_in_row = in_row
+        elif result.outcome != "succeeded" and batch.has_queued:
             blocker = blocker_of(exited) if batch.template.heeds_blockers else ""
             cursor.cancellation = after_failure(batch.config, cursor, result, blocker)
 
@@ -700,14 +726,14 @@ class BatchManager:
         self, request: batch_messages.SyncBatches, *, is_admitting: bool = False
     ) -> batch_messages.ClusterBatches:
         """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
-        provisional = [one for job in request.exits if (one := self._count(job))]
+        provisional = [one for job in request.exits if (one := self._count(job, request))]
         for correction in request.corrections:
             self._correct(correction)
         for number, last_index in request.last_indexes.items():
             if (batch := self._synced.get(number)) is not None:
                 self._unsynced[number] = batch  # Its total may have run out since the last report.
-            while batch and batch.cursor.last_index < last_index and self._may_take(batch):
-                self._take_index(batch)
+            while batch and batch.cursor.position < last_index and self._may_take(batch):
+                batch.taken.append(self._take_index(batch))
         for number in self._underfunded | request.credit_waits.keys():
             if batch := self._synced.get(number):
                 batch.credit_wait = request.credit_waits.get(number, "")
@@ -728,10 +754,14 @@ class BatchManager:
         ended, self._ended = self._ended, set()
         return batch_messages.ClusterBatches(changes, ended, provisional, is_admitting)
 
-    def _count(self, job: batch_messages.BatchJobExit) -> batch_messages.ProvisionalJob | None:
+    def _count(
+        self, job: batch_messages.BatchJobExit, request: batch_messages.SyncBatches
+    ) -> batch_messages.ProvisionalJob | None:
         """Counts the exit of a cluster job, and returns the job if it may have to be corrected."""
         batch, provisional = self._batches.get(job.batch), None
         if not (batch and batch.number == job.number and job.index in batch.cursor.active):
+            return None
+        if job.attempt and job.attempt != self.tasks.next_attempt(job.batch, job.index):
             return None
         if (status := job.status) is not None:
             id_ = job.provisional_id
@@ -741,7 +771,9 @@ class BatchManager:
             self._add_attempt(batch, job.index, status)
             if provisional is None:  # Its warnings would not remain true.
                 batch.cursor.add_warnings(status, batch.template)
-        self._end_job(batch, job.index, status, job.problem)
+        busy = request.busy_nodes.get(job.number, [])
+        blames_node = status is not None and batch.count_on_node(status, busy)
+        self._end_job(batch, job.index, status, job.problem, blames_node=blames_node)
         batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
         self._save(batch)
         return provisional
@@ -769,10 +801,13 @@ class BatchManager:
         in_row = cursor.failures_in_row  # The job is not among the latest.
         self._add_attempt(batch, index, status)
         cursor.add_warnings(status, batch.template)
-        cursor.finish(index, status, self.tasks.end_job(batch.template, index, status, ""))
+        result = self.tasks.end_job(batch.template, index, status, "", may_requeue=not finished)
+        cursor.finish(index, status, result)
+        if result.outcome == "queued":
+            batch.queues = self.tasks.step_queues(name, cursor)
         cursor.failures_in_row = in_row
         if cursor.curve:
-            cursor.add_curve_point(0)
+            cursor.add_curve_point(result.history[-1].step)
         self.tasks.refill_failed_indexes(name, cursor)
         if finished is None:
             self._save(batch)
@@ -800,19 +835,19 @@ class BatchManager:
             home=batch.home,
             template="",
             active=[],
-            last_index=cursor.last_index,
+            last_index=cursor.position,
             queued=cursor.unstarted(batch.config.count) if batch.has_queued else 0,
             startable=self._is_due(batch) and self._total_has_room(batch),
             has_daily_limit=self._engine.economy.ledger.has_daily_limit(batch.config.account),
             cancellation=cursor.cancellation,
+            avoided_nodes=tuple(avoided_nodes(cursor.nodes)),
         )
         self._synced[batch.number] = batch
         if state.startable or not (batch.has_queued and batch.has_free_slot):
             self._unsynced.pop(batch.number, None)
+        taken, batch.taken = batch.taken if before else sorted(cursor.active), []
+        attempts = {n: self.tasks.next_attempt(state.name, n) for n in taken if cursor.steps}
         if before is None:
             template, tasks = batch.template.cluster_job, batch.template.tasks
-            return replace(state, template=template, tasks=tasks, active=sorted(cursor.active))
-        taken = [
-            n for n in range(before.last_index + 1, cursor.last_index + 1) if n in cursor.active
-        ]
-        return None if state == before else replace(state, active=taken)
+            return replace(state, template=template, tasks=tasks, active=taken, attempts=attempts)
+        return None if state == before else replace(state, active=taken, attempts=attempts)

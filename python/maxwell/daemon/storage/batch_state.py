@@ -13,6 +13,7 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
 from maxwell.config.schema import ProcessConfig
 from maxwell.config.tasks import TaskTemplate
+from maxwell.daemon.storage.node_tallies import NodeTally, avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.daemon.storage.step_totals import StepTotals, extended_curve
 from maxwell.records.exit_causes import Cancellation
@@ -99,6 +100,13 @@ class BatchCursor(msgspec.Struct):
     requeued: int = 0
     """The tasks up to `last_index` that wait for another attempt."""
     curve: tuple[CurvePoint, ...] = ()
+    nodes: dict[str, NodeTally] = {}
+
+    @property
+    def position(self) -> int:
+        """A number that grows whenever a job leaves the queue."""
+        ended = sum(step.result.attempts for step in self.steps)
+        return ended + len(self.active) if self.steps else self.last_index
 
     def unstarted(self, count: int) -> int:
         """Returns the number of tasks that are queued or cancelled."""
@@ -111,6 +119,7 @@ class BatchCursor(msgspec.Struct):
             warnings=[], omitted_warnings=0, skipped=self.succeeded,
             earlier_successes=self.succeeded, failures_in_row=0, failures={},
             earlier_truncated=total(self.models).truncated,
+            nodes={n: replace(t, ended_since=0) for n, t in self.nodes.items() if self.succeeded},
         )  # fmt: skip
 
     def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
@@ -144,11 +153,19 @@ class BatchCursor(msgspec.Struct):
                 kind = model.delayed_by or "funds"
                 self.delays_ns[kind] = self.delays_ns.get(kind, 0) + sign * model.delay_ns
 
+    def _add_to_step(self, exited: Process | None, result: TaskResult, sign: int) -> None:
+        if self.steps:
+            attempt, steps = result.history[-1], list(self.steps)
+            unconfirmed = total(exited.models if exited else ()).unconfirmed_microusd
+            steps[attempt.step] = steps[attempt.step].after(attempt, unconfirmed, sign)
+            self.steps = tuple(steps)
+
     def reopen(self, index: int, exited: Process, result: TaskResult) -> None:
         """Reverses `add_attempt` and `finish` for a job whose failure was provisional."""
         self.active.add(index)
         self.add_attempt(exited, -1)
         self._add_job(exited, result, -1)
+        self._add_to_step(exited, result, -1)
         self.failed, self.provisional = self.failed - 1, self.provisional - 1
         group = _failure_group(exited, result)
         group = group if group in self.failures else OTHER_FAILURES
@@ -162,11 +179,7 @@ class BatchCursor(msgspec.Struct):
         self.active.remove(index)
         if exited is not None:
             self._add_job(exited, result, 1)
-        if self.steps:
-            attempt, steps = result.history[-1], list(self.steps)
-            unconfirmed = total(exited.models if exited else ()).unconfirmed_microusd
-            steps[attempt.step] = steps[attempt.step].after(attempt, unconfirmed)
-            self.steps = tuple(steps)
+        self._add_to_step(exited, result, 1)
         if result.outcome == "succeeded":
             self.succeeded, self.failures_in_row = self.succeeded + 1, 0
             return
@@ -280,5 +293,6 @@ def batch_status(
             escalate=config.escalate.partition("=")[0],
             steps=tuple(step.result for step in cursor.steps),
             curve=cursor.curve,
+            avoided_nodes=avoided_nodes(cursor.nodes) if cursor.succeeded or not outcome else {},
         ),
     )

@@ -32,19 +32,21 @@ class StepTotals(msgspec.Struct, frozen=True):
         result = self.result
         return max(result.solved, self.paying_attempts) + result.unsolved // FAILURES_PER_JOB
 
-    def after(self, attempt: TaskAttempt, unconfirmed_microusd: int) -> StepTotals:
-        """Returns these totals with an attempt added."""
+    def after(self, attempt: TaskAttempt, unconfirmed_microusd: int, sign: int = 1) -> StepTotals:
+        """Returns these totals with an attempt added, or subtracted."""
         before, paid = self.result, attempt.cost_microusd - unconfirmed_microusd
         result = replace(
             before,
-            attempts=before.attempts + 1,
-            solved=before.solved + (attempt.verdict == "solved"),
-            unsolved=before.unsolved + (attempt.verdict == "unsolved"),
-            cost_microusd=before.cost_microusd + attempt.cost_microusd,
-            energy_uj=before.energy_uj + attempt.energy_uj,
+            attempts=before.attempts + sign,
+            solved=before.solved + sign * (attempt.verdict == "solved"),
+            unsolved=before.unsolved + sign * (attempt.verdict == "unsolved"),
+            cost_microusd=before.cost_microusd + sign * attempt.cost_microusd,
+            energy_uj=before.energy_uj + sign * attempt.energy_uj,
         )
         is_sample = paid > 0 and attempt.verdict != "interrupted"
-        return StepTotals(result, self.paid_microusd + paid, self.paying_attempts + is_sample)
+        return StepTotals(
+            result, self.paid_microusd + sign * paid, self.paying_attempts + sign * is_sample
+        )
 
 
 def extended_curve(curve: tuple[CurvePoint, ...], last: CurvePoint) -> tuple[CurvePoint, ...]:

@@ -30,6 +30,7 @@ _ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeou
 _OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
 _REQUEST_ERRORS: Final = ("400", "413", "422")
 """The statuses for which the job is to blame, as when it fills the model's context."""
+_EARLY_MS: Final = 10_000
 _NOT_RUN: Final = TaskResult(outcome="queued")
 
 
@@ -67,6 +68,18 @@ def _is_wrong_answer(config: ProcessConfig, exited: Process) -> bool:
     return all(error.startswith(_REQUEST_ERRORS) for error in errors)
 
 
+def tests_its_node(exited: Process) -> bool:
+    """Returns whether a cluster job's result says anything about the node that ran it."""
+    causes = {*_ANSWERS, "start_failed", "judge_failed", "vm_failed"}
+    return exited.cause in causes and not blocker_of(exited)
+
+
+def is_early(config: ProcessConfig, exited: Process) -> bool:
+    """Returns whether a job ended before a model answered it; if it may need none, in seconds."""
+    bill = total(exited.models)
+    return bill.calls <= bill.failed and (config.limits_cost or exited.age_ms < _EARLY_MS)
+
+
 def task_result(
     template: BatchTemplate, exited: Process | None, before: TaskResult | None, problem: str = ""
 ) -> TaskResult:
@@ -84,6 +97,7 @@ def task_result(
         verdict="solved" if result.outcome == "succeeded" else failure,
         reason=result.reason,
         pid=exited.pid if exited else 0,
+        node=(exited and exited.node) or "",
         calls=result.calls - before.calls,
         cost_microusd=result.cost_microusd - before.cost_microusd,
         energy_uj=result.energy_uj - before.energy_uj,

@@ -1,0 +1,111 @@
+"""A node that is broken or lost uses up neither a batch's tasks nor their escalation steps."""
+
+import pytest
+
+from maxwell.client import requests
+from simulation.machine.programs import Attempt, Sleep
+from simulation.scenario import simulated
+from simulation.steps import await_holder, drain, funded_cluster, running
+from simulation.test_batch_tasks import FAIL, Script, define, results, retry
+
+SLOW = Script((Sleep(12),))
+
+
+@pytest.fixture
+def broken(monkeypatch):
+    """The nodes on which programs fail at once. They also fail if their last argument says so."""
+    nodes, run = set(), Attempt.run
+
+    def run_or_fail(self, *args):
+        used_ns = run(self, *args)
+        if self.exit_code == 0 and self.supervisor._argv[-1] == "wrong":
+            self.exit_code = 1
+        return used_ns
+
+    def start(self, job, node, start=Attempt.__init__):
+        job.script = FAIL if node.name in nodes else SLOW
+        start(self, job, node)
+
+    monkeypatch.setattr(Attempt, "run", run_or_fail)
+    monkeypatch.setattr(Attempt, "__init__", start)
+    return nodes
+
+
+async def escalate(world, home, count):
+    """Submits tasks that the second step solves. The audit sees each attempt as another job."""
+    terms = {"command": ["simulated-program", "j", "{m}"], "escalate": "m=wrong,right"}
+    batch = define(world, home, SLOW, count, parallel=6, **terms)
+    member = batch.member
+
+    def fresh_member(index):
+        if (earlier := batch.members.pop(index, None)) is not None:
+            earlier.name += " before another attempt"
+            batch.members[earlier] = earlier
+        return member(index)
+
+    batch.member = fresh_member
+    return await world.send(batch)
+
+
+async def answers(batch, via):
+    return [
+        [(one.step, one.verdict) for one in result.history if one.verdict != "interrupted"]
+        for result in await results(batch, via)
+    ]
+
+
+@pytest.mark.parametrize("bad", ["c", pytest.param("ab", marks=pytest.mark.slow)])
+@simulated
+async def test_broken_node_is_avoided_before_the_first_success_and_by_a_retry(world, broken, bad):
+    a, b, _ = await funded_cluster(world, "abc")
+    broken.update(bad)
+    batch = await world.send(define(world, a, SLOW, 30, parallel=30, failures_max=2))
+    progress = (await world.wait(batch, b)).batch
+    assert (progress.cancelled, set(progress.avoided_nodes)) == (0, broken)
+    assert progress.failed <= 6 * len(bad)
+    assert f"failed on node {bad[0]}" in await b.client.ask(requests.why("j"))
+    assert (await retry(batch, b)).exit_code == 0
+    for result in await results(batch, b):
+        assert all((one.node in broken) == (one.verdict != "solved") for one in result.history)
+
+
+@pytest.mark.parametrize("terms", [{}, {"failures_max": 3}])
+@simulated
+async def test_batch_that_fails_everywhere_ends(world, broken, terms):
+    a, _ = await funded_cluster(world, "ab")
+    broken.update("ab")
+    status = await world.wait(await world.send(define(world, a, SLOW, 20, parallel=4, **terms)))
+    assert (bool(status.batch.cancelled), status.batch.avoided_nodes) == (bool(terms), {})
+
+
+@simulated
+async def test_avoided_node_is_used_once_no_other_is_left(world, broken):
+    a, _ = await funded_cluster(world, "ab")
+    broken.add("b")
+    batch = await world.send(define(world, a, SLOW, 12, parallel=4))
+    await world.until(lambda: sum(job.script is FAIL for job in batch.members.values()) >= 3)
+    await drain(a)
+    assert list((await world.wait(batch)).batch.avoided_nodes) == ["b"]
+
+
+@simulated
+async def test_broken_node_takes_no_step_from_a_task(world, broken):
+    a, b = await funded_cluster(world, "ab")
+    broken.add("b")
+    batch = await escalate(world, a, 6)
+    assert list((await world.wait(batch)).batch.avoided_nodes) == ["b"]
+    assert await answers(batch, b) == [[(0, "unsolved"), (1, "solved")]] * 6
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("lost", "a")
+@simulated
+async def test_escalation_survives_the_loss_of_a_node(world, broken, lost):
+    a, b, _ = await funded_cluster(world, "abc")
+    batch = await escalate(world, a, 11)
+    await world.until(lambda: "j-11" in running(world))
+    world.nodes[lost].crash()
+    if lost == "a":
+        await await_holder(b)
+    assert (await world.wait(batch, b)).batch.failures == {}
+    assert await answers(batch, b) == [[(0, "unsolved"), (1, "solved")]] * 11
