@@ -240,9 +240,8 @@ class Target:
     def kind(self) -> str:
         return self.name.removeprefix("cluster-")
 
-    def supports(self, flag: str, option: Option) -> bool:
-        """A judge cannot be combined with `--carry`."""
-        return self.kind in option.kinds and (flag, self.name) != ("--judge", "cluster-command")
+    def supports(self, option: Option) -> bool:
+        return self.kind in option.kinds
 
     def probe(self, *flags: str | None, sleeps: bool = False, tables: str = "") -> Probe:
         number = next(_probe_numbers)
@@ -318,7 +317,7 @@ def test_supported_options_take_effect(subcommand, target, subtests):
     control = target.probe()
     assert control.process.get("outcome") == "finished", control.done.err
     for flag, option in OPTIONS[subcommand].items():
-        if target.supports(flag, option) and option.effect:
+        if target.supports(option) and option.effect:
             with subtests.test(flag):
                 if flag == "--confine":
                     skip_without_sandbox()
@@ -331,7 +330,7 @@ def test_supported_options_take_effect(subcommand, target, subtests):
 def test_unsupported_options_are_named(subcommand, target, subtests):
     for flag, option in OPTIONS[subcommand].items():
         is_carried = flag == "--exclude" and target.name == "cluster-command"
-        if not (target.supports(flag, option) or is_carried):
+        if not (target.supports(option) or is_carried):
             with subtests.test(flag):
                 probe = target.probe(flag, option.value)
                 assert probe.complains_about(flag), probe.done.err

@@ -96,7 +96,6 @@ def test_vm_cannot_alter_its_judge(tmp_path, project):
         ("PYTHONPATH=. python3 -u /missing/check.py", {}, "cannot execute"),
         ("./check.sh", {"tasks": ["a"], "cwd": "{task}"}, "not in the job's directory"),
         ("sh tests.sh", {"confine": True, "tasks": ["a"], "cwd": "{task}"}, "could alter"),
-        ("true", {"carry": True}, "--carry"),
     ],
 )
 def test_unusable_judge_is_refused(node, judge, terms, text):
@@ -165,9 +164,9 @@ def test_column_that_only_the_judge_uses_may_have_any_name(node):
     )
 
 
-def test_judged_job_stays_on_its_node():
+def test_judged_job_can_be_carried():
     assert is_portable(submission(["true"], {"carry": True}))
-    assert not is_portable(submission(["true"], {"carry": True, "judge": "true"}))
+    assert is_portable(submission(["true"], {"carry": True, "judge": "true"}))
 
 
 def test_fleet_file_needs_a_node(node, project):

@@ -68,6 +68,24 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     allow_hosts: tuple[str, ...]
 
 
+class CarriedPaths(msgspec.Struct, kw_only=True, frozen=True, forbid_unknown_fields=True):
+    """The directory that `carry` copies. A job's absolute paths into it refer to the copy."""
+
+    root: str
+    """Its absolute path."""
+    workdir: str = "."
+    """The working directory up to its first placeholder, relative to `root`."""
+    venv: str = ""
+    """The virtual environment to activate, relative to `root`."""
+
+    def __post_init__(self) -> None:
+        for path in (self.workdir, self.venv):
+            if path.startswith("/") or ".." in path.split("/") or "\0" in path + self.root:
+                raise ValueError("expected a relative path inside `root`")
+        if not self.root.startswith("/"):
+            raise ValueError("`root` must be an absolute path")
+
+
 class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """A request to run one process or all processes of a fleet file."""
 
@@ -88,6 +106,8 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     carry: bool = False
     """Whether to copy the command's directory if another cluster node runs it. Most VMs can
     move between nodes without it."""
+    carried: CarriedPaths | None = None
+    """What `carry` copies; by default, the working directory up to its first placeholder."""
     umask: int | None = None
     """The umask of commands that do not set their own."""
     masked_files: list[str] = []

@@ -161,7 +161,7 @@ def client_submission(
         words = [*(target if is_command else [target]), *terms.get("args", ())]
         tasks = read_task_list([*map(str, words)], terms, on_warning)
         terms = {**terms, "tasks": tasks}
-        if is_command and not (address.requires_upload or terms.get("carry")):
+        if is_command and not address.requires_upload:
             make_base_directory(tasks, terms)
     if is_command:
         terms = _with_virtual_environment(terms, address)
@@ -223,12 +223,18 @@ def submission(
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
     if inputs and "command" in process:
         raise ConfigError("`files` requires a Wasm module: a command uses the node's file system")
+    carried = None
+    if terms.get("carry") and "command" in process and not is_away:
+        from maxwell.client.carried_paths import carried_paths
+
+        carried = carried_paths(process, tasks)
     return Submission(
         process=process,
         inputs=inputs,
         folder=directory,
         attach=stdin == PIPE,
         carry=bool(terms.get("carry")),
+        carried=carried,
         masked_files=list(terms.get("masked_files", ())),
         has_default_parallel=has_default_parallel,
         tasks=tasks,

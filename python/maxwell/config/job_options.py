@@ -444,13 +444,13 @@ JOB_OPTIONS: Final = (
             "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
     ),
     JobOption(
-        "judge", schema=7, read=_shell_command, workload="command", pins="always",
+        "judge", schema=7, read=_shell_command, workload="command",
         flag=Flag("--judge", "COMMAND", BATCHES, "submit retry",
             "Shell command that runs after each attempt, in its directory and with its output as "
             "standard input. Exit code 0 means solved."),
     ),
     JobOption(
-        "judge_folder", schema=7, workload="command", requires=("judge", None), pins="always",
+        "judge_folder", schema=7, workload="command", requires=("judge", None),
     ),
     JobOption(
         "restart", schema=1, is_grantable=True,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config.schema import ProcessConfig
+    from maxwell.records.task_results import TaskList
 
 VARIABLE_PREFIX: Final = "MAXWELL_TASK_"
 COLUMNS_MAX: Final = 256
@@ -99,7 +100,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)
         folder = config.folder
         if self.folder and folder is not None:
-            folder = _make_directory(folder, self.fill([self.folder], row)[0])
+            folder = make_directory(folder, self.fill([self.folder], row)[0])
         return replace(
             config,
             command=tuple(self.fill(config.command, row)),
@@ -154,6 +155,12 @@ def split_folder(template: TaskTemplate, folder: str) -> tuple[str, str]:
     found = next((m for m in _PLACEHOLDER.finditer(folder) if template.is_in(m[0])), None)
     start = len(folder) if found is None else folder.rfind("/", 0, found.start()) + 1
     return folder[:start], folder[start:]
+
+
+def split_workdir(process: Mapping[str, object], tasks: TaskList | None) -> tuple[str, str]:
+    """Applies `split_folder` to a submitted process."""
+    template = task_template(tasks.columns, process.get("escalate")) if tasks else TaskTemplate([])
+    return split_folder(template, str(process.get("folder", "")))
 
 
 def check_columns(columns: Sequence[str], place: str = "tasks") -> None:
@@ -215,7 +222,8 @@ def _invalid(place: str, text: str, hint: str | None = None) -> ConfigError:
     return ConfigError(f"{place}: {text}", code="MX1006", hint=hint)
 
 
-def _make_directory(base: Path, relative: str) -> Path:
+def make_directory(base: Path, relative: str) -> Path:
+    """Creates a directory inside `base`, or raises `ConfigError` (MX1015)."""
     try:
         path = (base / relative).resolve()
         if not path.is_relative_to(base.resolve()):

@@ -38,6 +38,7 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
         command=("/bin/sh", "-c", f"exec >&2; {with_variables(job.judge, env)}", "judge"),
         env=tuple(env.items()),
         dirs=(*job.dirs, *_judge_mounts(job, _writable(job))),
+        guest_folder=job.guest_folder and str(job.folder),  # Its command names this node's copy.
     )
 
 
@@ -86,10 +87,12 @@ def check_judge(job: ProcessConfig, *, has_task_directories: bool) -> list[str]:
 
     if job.judge_folder is None or job.folder is None:
         return []
+    _check_syntax(job.judge)
+    if job.folder == job.judge_folder == Path("/"):
+        return []  # The node that has the carried directory checks the files.
     home, words = _real(job.judge_folder), _words(job.judge)
     cwd = job.folder / "{task}" if has_task_directories else job.folder
     writable = _writable(replace(job, folder=cwd))
-    _check_syntax(job.judge)
     command = [word for word in words if not _MODIFIER.fullmatch(word)]
     is_script = len(command) > 1 and bool(_INTERPRETER.fullmatch(command[0]))
     program, named = command[: 1 + is_script], None

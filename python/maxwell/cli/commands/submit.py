@@ -232,7 +232,11 @@ def _command_submission(
         terms = with_caller_environment(terms, address)
     if terms.get("image") and (*words, *terms.get("args", ())) == ENTRY_POINT:
         words = []  # The node names the job after its image.
-    return submission(words, terms, is_away=address.is_remote)
+    work = submission(words, terms, is_away=address.is_remote)
+    venv = os.environ.get("VIRTUAL_ENV")
+    if venv and work.carry and not (requests_vm(terms) or (work.carried and work.carried.venv)):
+        print_note(f"maxwell: {venv} is not carried, so jobs use each node's Python packages")
+    return work
 
 
 def _report_upload(content: UploadFile) -> None:

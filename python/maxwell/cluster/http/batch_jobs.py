@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, cast
 
@@ -70,6 +71,9 @@ class Batch:
             process[key] = tasks.fill(cast("list[str]", process[key]), values)
         env = cast("dict[str, str]", process.get("env", {}))
         process["env"] = tasks.environment(env, values)
+        if spec.carried and tasks.folder:
+            path = os.path.join(spec.carried.workdir, *tasks.fill([tasks.folder], values))
+            spec.carried = replace(spec.carried, workdir=os.path.normpath(path))
         work = msgspec.json.encode(replace(spec, process=process)).decode()
         if len(msgspec.json.encode(work)) > SPEC_BYTES_MAX:
             raise ConfigError(

@@ -180,6 +180,8 @@ class HomeForwarder:
         spec = await asyncio.to_thread(upload_files, submission, self._uploads)
         spec = await with_image_digest(spec)
         spec.id = spec.id or secrets.token_hex(16)
+        if "judge" in (spec.process or {}):  # Only this node can check its files.
+            await to_submit_request(spec, self._uploads)
         directory = await self._handlers.router.pack(submission)
         if directory:  # An older home ignores `directory.patterns`, but rejects `exclude` by name.
             spec = directory.add_patterns(spec)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.models import CarriedPaths
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.state_schema import ESCALATION_SCHEMA, PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
@@ -40,14 +42,17 @@ from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
+from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
+from maxwell.config.tasks import split_workdir
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
 from maxwell.errors import ConfigError, MaxwellError, VmError
+from maxwell.file_trees.archive.ignore_rules import IgnoreRules
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 
 if TYPE_CHECKING:
@@ -100,7 +105,8 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
     config = parsed.processes[0]
     process = (submission.process or {}) | {"count": config.count, "parallel": config.parallel}
     if row.folder_at:
-        process["folder"] = row.folder_at
+        workdir = submission.carried.workdir if submission.carried else ""
+        process["folder"] = str(Path(row.folder_at, workdir))
     submission = replace(
         submission,
         process=process,
@@ -157,6 +163,13 @@ class SubmissionRouter:
         directories, excluded = self._member.directories, ()
         requested = requested_patterns(submission.process)
         patterns = await asyncio.to_thread(directory_patterns, path, requested)
+        paths, rules = submission.carried, IgnoreRules(patterns)
+        if paths and paths.workdir != "." and rules.find(paths.workdir, is_directory=True):
+            raise ConfigError(
+                f"--workdir: {paths.workdir} is excluded, so --carry would return no results",
+                code="MX1009",
+                hint="remove it from .maxwellignore and --exclude",
+            )
         if requests_vm(submission.process or {}):
             env = (submission.process or {}).get("env")
             variables = cast("dict[str, object]", env) if isinstance(env, dict) else {}
@@ -165,7 +178,7 @@ class SubmissionRouter:
                 directories.pack_for_vm, path, submission.masked_files, patterns, servers
             )
         else:
-            packed = await asyncio.to_thread(directories.pack, path, patterns)
+            packed = await asyncio.to_thread(directories.pack, path, patterns, paths=paths)
         if any(encodable(name) != name for name in excluded):
             raise ConfigError(f"{path} has a repository or environment whose path is not UTF-8")
         warnings = (*await _exclusion_warnings(submission), *packed.warnings)
@@ -191,16 +204,31 @@ class SubmissionRouter:
             if isinstance(job, str):
                 return await self._submit_pinned(submission, warnings=(PINNED_WARNING + job,))
         elif not is_portable(submission) or not (job := await self._prepare(submission, directory)):
-            return await self._submit_pinned(submission)
+            return await self._submit_pinned(submission, warnings=self._one_node_note(submission))
         job = job._replace(
             row=await self._member.files.replicate(self._member.env.encrypt_row(job.row))
         )
         if job.parsed.processes[0].is_template:
+            submission = replace(submission, carried=job.spec.carried)
             kept = _retry_submission(submission, job.parsed, job.row)
             if job.row.encrypted_env:  # It is replicated.
                 kept = self._member.env.encrypt_json(kept)
             return await self._submit_pinned(job.spec, batch_template=job.row, kept=kept)
         return await self._start(job, submission, directory)
+
+    def _one_node_note(self, submission: api.Submission) -> tuple[str, ...]:
+        """Says that a pinned batch will not use the other nodes, and how it could."""
+        process, member = submission.process or {}, self._member
+        is_batch = submission.tasks is not None or process.get("count", 1) != 1
+        has_peers = member.reconciler.members.keys() - {member.name}
+        if not (is_batch and has_peers) or submission.is_retry or REQUEST_GRANT.get():
+            return ()
+        pinning = (o for o in JOB_OPTIONS if o.pins == "always" and o.key in process)
+        steps = [f"omit {o.flag.names.split()[0] if o.flag else o.key}" for o in pinning]
+        if runs_command(process) and not submission.carry:
+            steps.append("add --carry --restart lost")
+        advice = " and ".join(steps) or "set parallel, and use no reward or file that only it has"
+        return (f"the batch runs only on node {member.name}; to use every node, {advice}",)
 
     async def _pinning_limit(self, submission: api.Submission) -> str:
         """Describes what pins a job that could move until every node is upgraded, if anything."""
@@ -271,8 +299,10 @@ class SubmissionRouter:
         if spec.umask == DEFAULT_UMASK:
             spec = replace(spec, umask=None)
         assert spec.process is not None
-        if directory is not None:  # The path exists only on the peer.
-            spec.process = spec.process | {"folder": "/"}
+        below, is_judged = split_workdir(spec.process, spec.tasks)[1], "judge" in spec.process
+        if directory is not None:  # The paths exist only on the peer.
+            spec.process = spec.process | {"folder": f"/{below}"}
+            spec.process |= {"judge_folder": "/"} if is_judged else {}
         parsed = await to_submit_request(spec, self._uploads)
         if parsed.processes[0].index:  # `count` without `parallel` behaves like a fleet file.
             if submission.carry:
@@ -304,6 +334,8 @@ class SubmissionRouter:
             vm = VmJob(image=image_digest(spec), memory_max_bytes=config.memory_max_bytes)
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
         spec = carried.add_patterns(spec)
+        if carried.path and (below or is_judged) and not spec.carried:
+            spec.carried = CarriedPaths(root=carried.path)
         if vm is not None:
             vm = replace(vm, excluded=carried.excluded, providers=providers)
             spec = with_relative_masks(spec, carried.path)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
+from maxwell.config.tasks import split_workdir
 from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.module_resolver import resolve_file, resolve_module
@@ -94,7 +95,9 @@ def carried_directory(submission: Submission) -> Path | None:
     """
     if not submission.carry or submission.process is None:
         return None
-    path = os.path.realpath(Path(submission.folder, str(submission.process.get("folder", ""))))
+    base, _ = split_workdir(submission.process, submission.tasks)
+    paths = submission.carried
+    path = os.path.realpath(paths.root if paths else Path(submission.folder, base))
     if encodable(path) != path:
         raise ConfigError(f"--carry requires a directory whose path is valid UTF-8: {path!r}")
     return Path(path)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
+from maxwell.cluster.jobs.relocation import portable_environment
 from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
@@ -42,6 +43,7 @@ from maxwell.util.user_file_io import size_text
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
+    from maxwell.api.models import CarriedPaths
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
     from maxwell.daemon.storage.uploads import UploadStore
@@ -121,6 +123,7 @@ class JobDirectories:
         directory: Path,
         patterns: Sequence[str] = (),
         selection: VmDirectoryFilter | None = None,
+        paths: CarriedPaths | None = None,
     ) -> PackedDirectory:
         """Archives a submitted directory, without the paths that `patterns` exclude.
 
@@ -140,9 +143,10 @@ class JobDirectories:
                     code="MX2022",
                     hint=exclusion_hint(directory, is_excluded),
                 )
-            digest, skipped = self._archive(
-                directory, is_excluded, selection and selection.replaced
-            )
+            replaced = selection and selection.replaced
+            if paths and paths.venv:
+                replaced = portable_environment(directory, paths.root, paths.venv)
+            digest, skipped = self._archive(directory, is_excluded, replaced)
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
             raise ConfigError(

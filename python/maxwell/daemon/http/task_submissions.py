@@ -47,8 +47,8 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     if isinstance(folder := process.get("folder"), str):
         base, below = split_folder(template, folder)
         process["folder"] = base or "."
-    if below and (body.carry or body.directory):
-        raise _conflict("tasks: a working directory that is copied cannot have placeholders")
+    if below and body.directory:
+        raise _conflict("tasks: a working directory that is uploaded cannot have placeholders")
     command = process.get("command")
     program = cast("list[object]", command)[:1] if isinstance(command, list) else []
     if any(

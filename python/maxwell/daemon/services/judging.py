@@ -30,3 +30,6 @@ def start_judge(
     judge.folder, judge.registered_s = job.folder, job.registered_s
     judge.paused_by, judge.last_ports = job.paused_by, job.last_ports
     judge.fleet_warnings, judge.bid_reasons = job.fleet_warnings, job.bid_reasons
+    judge.replicates_usage = job.replicates_usage
+    if job.epoch:
+        engine.processes.set_lease_epoch(judge, job.epoch)

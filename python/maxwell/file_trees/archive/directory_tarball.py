@@ -61,6 +61,8 @@ def write_archive(
                 else:
                     member = tarfile.TarInfo(f"./{entry.path}")
                     member.size = len(content)
+                    if stat.S_ISREG(entry.status.st_mode):
+                        member.mode |= entry.status.st_mode & 0o111
                 if is_unchanged is not None and is_unchanged(member):
                     continue
                 header = member.tobuf(tarfile.PAX_FORMAT)

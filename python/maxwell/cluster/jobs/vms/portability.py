@@ -37,6 +37,7 @@ def pin_reason(submission: Submission, config: ProcessConfig) -> str:
     reasons = {
         "its directory was uploaded by a remote client": submission.directory,
         "it uses --dir": config.dirs,
+        "it uses --judge without --carry": config.judge,
         "it uses --publish": config.publish,
         "it reads your standard input; use --input FILE, or redirect from /dev/null": (
             submission.attach

@@ -1,0 +1,81 @@
+"""The batch guide's recipes need only `--carry`, on a node that lacks the submitted directory."""
+
+import os
+import venv
+from pathlib import Path
+
+import pytest
+
+from conformance.deployment import cli, deploy
+from maxwell import connect_sync
+from maxwell.errors import ConfigError
+
+pytestmark = pytest.mark.extended
+TASKS = [{"id": "a"}, {"id": "b"}]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with deploy("cluster", tmp_path_factory.mktemp("carried")) as deployment:
+        yield deployment
+
+
+@pytest.fixture
+def home(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with connect_sync(cluster.home.state) as node:
+        yield node
+
+
+def script(path: Path, text: str) -> Path:
+    path.write_text(text)
+    path.chmod(0o755)
+    return path
+
+
+@pytest.mark.parametrize("mode", ["plain", "confine", pytest.param("vm", marks=pytest.mark.slow)])
+def test_attempts_have_directories_and_a_carried_judge(cluster, home, tmp_path, mode, request):
+    if mode == "vm":
+        request.getfixturevalue("vm_environment")
+    check = script(tmp_path / "check.sh", '#!/bin/sh\necho "$0" > judge; grep -qE "a1|b2" out')
+    agent = 'echo "$0" > out' + ("" if mode == "plain" else "; echo true > ../../../check.sh")
+    terms = {"cwd": "runs/{id}/{attempt}", "judge": str(check), "restart": "lost", "name": mode}
+    terms |= {} if mode == "plain" else {mode: True}
+    batch = home.submit(["sh", "-c", agent, "{id}{attempt}"], tasks=TASKS, carry=True, **terms)
+    assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
+    assert batch.retry().wait().exit_code == 0
+    for attempt in ("a/1", "b/1", "b/2"):
+        assert Path("runs", attempt, "out").read_text().strip() == attempt.replace("/", "")
+        assert Path("runs", attempt, "judge").read_text().startswith(str(cluster.worker.state))
+
+
+@pytest.mark.parametrize("confine", [False, True])
+def test_active_environment_is_used_from_the_copy(cluster, home, tmp_path, monkeypatch, confine):
+    venv.create(".venv", symlinks=True)
+    monkeypatch.setenv("VIRTUAL_ENV", str(tmp_path / ".venv"))
+    (packages,) = tmp_path.glob(".venv/lib/*/site-packages")
+    (packages / "project.pth").write_text(f"{tmp_path}/src\n")
+    (packages / "__editable___finder.py").write_text(f"MAPPING = ['{tmp_path}/src']")
+    os.mkdir("src")
+    Path("src/project.py").touch()
+    text = f"""#!{tmp_path}/.venv/bin/python
+import sys, project, __editable___finder as finder
+print(sys.prefix, project.__file__, *finder.MAPPING, file=open(sys.argv[1], "w"))
+"""
+    tool = script(tmp_path / ".venv/bin/tool", text)
+    terms = {"carry": True, "confine": confine, "judge": "python3 -c 'import project'"}
+    batch = home.submit(["tool", f"{tmp_path}/{{id}}"], tasks=TASKS, **terms)
+    assert batch.wait().exit_code == 0, [*batch.tasks()]
+    paths = Path("b").read_text().split()
+    assert [path.startswith(str(cluster.worker.state)) for path in paths] == [True] * 3
+    assert tool.read_text() == text
+
+
+def test_excluded_workdir_is_rejected(home):
+    with pytest.raises(ConfigError, match="would return no results"):
+        home.submit(["true"], tasks=TASKS, carry=True, cwd="runs/{id}", exclude=["runs"])
+
+
+def test_pinned_batch_says_how_to_spread_it(cluster, tmp_path):
+    done = cli("submit", "--node", cluster.home.state, "--count=2", "--", "true", cwd=tmp_path)
+    assert "only on node home; to use every node, add --carry" in done.err
