@@ -8,15 +8,19 @@ from random import Random
 
 import pytest
 from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType
+from nats.js.errors import APIError
 from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.test_nats_limits import until
 from maxwell.cluster.transport import jetstream
+from maxwell.cluster.transport.authority import Authority
+from maxwell.cluster.transport.bundle import Machine
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.cluster.transport.relay import Relay
+from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import NodeError
 
 ACCOUNT = """accounts {{ A {{ users: [{{user: u, password: p}}], limits {{ max_payload: {} }} }} }}
@@ -88,3 +92,62 @@ def test_only_a_remote_server_causes_advice_about_its_own_settings(tmp_path: Pat
         assert asyncio.run(check_twice(server.url, server.url)) == ([], [])
         (sync, single), current = asyncio.run(check_twice(server.url, "tls://nats.example"))
     assert ("`sync_interval`" in sync, "single server" in single, current) == (True, True, [])
+
+
+LIMITED = """accounts {{ A {{ users: [{{user: u, password: p}}], jetstream {{ {} }} }} }}
+no_auth_user: u"""
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"store": "limits { max_ack_pending: 100 }"},
+        {"settings": LIMITED.format("max_ack_pending: 100")},
+        {"settings": LIMITED.format("max_bytes_required: true")},
+    ],
+)
+def test_streams_fit_the_limits_of_jetstream(tmp_path: Path, options: dict[str, str]) -> None:
+    async def check(url: str) -> None:
+        client = await connect(url, "a")
+        await jetstream.ClusterStore(client, print, print).open()
+        assert await WorkQueue(client).open()
+        await client.close()
+
+    with LocalServer(tmp_path, **options) as server:
+        asyncio.run(check(server.url))
+
+
+def test_refused_stream_is_reported_with_the_reason_of_the_server(tmp_path: Path) -> None:
+    async def check(url: str) -> None:
+        client, warnings = await connect(url, "a"), NatsWarnings(url, print)
+        with pytest.raises(APIError) as raised:
+            await jetstream.ClusterStore(client, print, print).open()
+        warnings.on_open_error(raised.value, 4)
+        assert "insufficient storage" in warnings.outage
+        await client.close()
+
+    settings = LIMITED.format("max_bytes_required: true, max_file: 1MB")
+    with LocalServer(tmp_path, settings=settings) as server:
+        asyncio.run(check(server.url))
+
+
+def test_new_authority_is_read_on_reconnecting(tmp_path: Path, monkeypatch) -> None:
+    ca, pem = tmp_path / "ca.pem", tmp_path / "server.pem"
+    old, new, machine = Authority(b"old"), Authority(b"new"), Machine("a", "127.0.0.1", 0)
+    ca.write_text(old.ca_pem())
+    pem.write_text(old.server_pem(machine))
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca))
+
+    async def check(server: LocalServer) -> None:
+        warnings = NatsWarnings(url := server.url.replace("nats:", "tls:"), print)
+        client = await connect(url, "a", log=warnings.on_connection_event)
+        server.kill()
+        pem.write_text(new.server_pem(machine))
+        await asyncio.to_thread(server.start)
+        await until(lambda: "CERTIFICATE_VERIFY_FAILED" in warnings.outage)
+        ca.write_text(new.ca_pem())
+        await until(lambda: client.is_connected and not warnings.outage)
+        await client.close()
+
+    with LocalServer(tmp_path, settings=f'tls {{cert_file: "{pem}", key_file: "{pem}"}}') as server:
+        asyncio.run(check(server))

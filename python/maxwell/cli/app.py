@@ -87,6 +87,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     "Operating nodes": {
         "up": Subcommand("maxwell.cli.commands.up", "Start the node daemon."),
         "status": Subcommand("maxwell.cli.commands.status", "Show a node's status."),
+        "cluster": Subcommand("maxwell.cli.commands.cluster", "Set up the machines of a cluster."),
         "node": Subcommand("maxwell.cli.commands.node", "List, drain and remove cluster nodes."),
         "events": Subcommand("maxwell.cli.commands.events", "Show a node's events."),
         "backup": Subcommand("maxwell.cli.commands.backup", "Back up a node's state database."),

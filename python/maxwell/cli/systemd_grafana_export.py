@@ -76,11 +76,11 @@ def _print_unit(context: click.Context, *, system: bool) -> None:
     omitted = sorted(provider_variables(filter(os.environ.get, os.environ), servers))
     omitted += sorted(name for name in os.environ if name.startswith("OTEL_EXPORTER_OTLP_"))
     join = cast("str | None", context.params["join"]) or ""
-    has_credentials = "@" in join
+    has_credentials = "@" in join and not os.path.isdir(join)
     if has_credentials:
         omitted.insert(0, "MAXWELL_JOIN (the --join URL)")
     elif join:
-        options += ["--join", join]
+        options += ["--join", os.path.abspath(join) if os.path.isdir(join) else join]
     text = unit_text(
         options,
         system=system,

@@ -66,7 +66,8 @@ RECONCILE_INTERVAL_S: Final = 0.5
 """Maximum interval between reconciliation passes."""
 PRUNE_INTERVAL_S: Final = 2.0
 STREAM_CHECK_INTERVAL_S: Final = 60.0
-RETRIES_BEFORE_WARNING: Final = 5
+REPLICA_CHECK_INTERVAL_S: Final = 5.0
+"""Applies with a bundle, where stopping a node also stops a NATS server."""
 LEAVE_TIMEOUT_S: Final = 3.0
 DRAIN_TIMEOUT_S: Final = 5.0
 """How long a drain waits for its heartbeat; less than a forwarding peer waits for the answer."""
@@ -121,7 +122,7 @@ class Member:
         self.job_listeners: list[Callable[[str], None]] = []
         """Called with a job's name when its cached row may have changed."""
         self._is_denied = False
-        self.nats_warnings: Final = NatsWarnings(config.url, log)
+        self.nats_warnings: Final = NatsWarnings(config.url, log, host.bundle)
         self._store_tasks: set[asyncio.Task[None]] = set()
         self.env: Final = EnvEncryption(self.reconciler, config.env_key_file)
         self.files: Final = JobFiles(self, uploads)
@@ -221,7 +222,14 @@ class Member:
         self.relay.client = client
         self._queue = QueueWorker(self, WorkQueue(client), self._execute)
         store = self._rows.connect(client)
-        await _retry(store.open, is_logged=lambda: self._is_denied)
+        for tries in itertools.count(1):
+            try:
+                await store.open()
+                break
+            except Exception as error:
+                if not self._is_denied:
+                    self.nats_warnings.on_open_error(error, tries)
+                await asyncio.sleep(1)
         return client, store
 
     async def _run_thermal(self, store: ClusterStore) -> None:
@@ -235,7 +243,10 @@ class Member:
         while True:
             try:
                 return await self._host.connect(
-                    self._config.url, self.name, on_denied=self._on_permission_denied, log=log
+                    self._config.url,
+                    self.name,
+                    on_denied=self._on_permission_denied,
+                    log=self.nats_warnings.on_connection_event,
                 )
             except MaxwellError as error:
                 self.nats_warnings.on_connect_error(error)
@@ -405,10 +416,11 @@ class Member:
 
     async def _maintain_stream(self, store: ClusterStore) -> None:
         """Periodically upgrades the stream's settings, logging each problem once."""
+        interval_s = REPLICA_CHECK_INTERVAL_S if self._host.bundle else STREAM_CHECK_INTERVAL_S
         while True:
             with suppress(TimeoutError, NatsError):
                 await self.nats_warnings.check(store, self.client)
-            await asyncio.sleep(STREAM_CHECK_INTERVAL_S)
+            await asyncio.sleep(interval_s)
             if self.reconciler.successor_of("") == self.name:
                 await self.load_nodes()  # A node of an earlier release does not announce itself.
 
@@ -452,19 +464,3 @@ def _load_node_secret(path: Path) -> bytes:
         secret = secrets.token_bytes(32)
         put_file(path, f"{secret.hex()}\n".encode(), secret=True)
         return secret
-
-
-async def _retry(work: Callable[[], object], *, is_logged: Callable[[], bool]) -> None:
-    """Retries until success, since the NATS servers may still be electing a leader."""
-    for tries in itertools.count(1):
-        if tries == RETRIES_BEFORE_WARNING and not is_logged():
-            log(
-                "failed to open the cluster's stream; check that JetStream is enabled and that "
-                "this node's NATS user may access it"
-            )
-        try:
-            await work()  # type: ignore[misc]
-        except Exception:
-            await asyncio.sleep(1)
-        else:
-            return

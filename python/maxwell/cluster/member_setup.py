@@ -23,6 +23,7 @@ from maxwell.cluster.http.usage import ClusterUsage
 from maxwell.cluster.jobs.host import MemberHost
 from maxwell.cluster.ledger.replicator import LedgerReplicator
 from maxwell.cluster.member import Member
+from maxwell.cluster.transport.bundle import load_bundle
 from maxwell.daemon.http.app import App, ClusterService
 from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
 
@@ -53,7 +54,9 @@ def join(
         host: the machine; by default, this one.
     """
     config = msgspec.json.decode(config_json, type=ClusterConfig)
-    member = Member(config, engine, uploads, host or MemberHost())
+    host = host or MemberHost()
+    host.bundle = load_bundle(config.bundle) if config.bundle else None
+    member = Member(config, engine, uploads, host)
     ledger = member.ledger = LedgerReplicator(
         member.reconciler,
         engine,

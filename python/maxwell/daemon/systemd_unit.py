@@ -23,7 +23,7 @@ _PATH_VARIABLES: Final = (
 _OTHER_VARIABLES: Final = (
     "MAXWELL_DEBUG", "MAXWELL_GATEWAY_SKIP", "MAXWELL_METER", "PATH", "SSL_CERT_DIR",
     "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "MAXWELL_CORE_POWER",
-    "MAXWELL_VM_MONITOR", "MAXWELL_FIRECRACKER",
+    "MAXWELL_VM_MONITOR", "MAXWELL_FIRECRACKER", "MAXWELL_NATS_SERVER",
 )  # fmt: skip
 """With `_PATH_VARIABLES`, the variables that configure the daemon and hold no secrets."""
 _PLAIN: Final = re.compile(r"[A-Za-z0-9_@%+=:,./-]+")
@@ -128,7 +128,9 @@ def _environment_lines(environ: Mapping[str, str]) -> str:
     lines: list[str] = []
     for name in filter(environ.get, sorted(_PATH_VARIABLES + _OTHER_VARIABLES)):
         value = environ[name]
-        if name in _PATH_VARIABLES or (name == "MAXWELL_FIRECRACKER" and "/" in value):
+        if name in _PATH_VARIABLES or (
+            name in {"MAXWELL_FIRECRACKER", "MAXWELL_NATS_SERVER"} and "/" in value
+        ):
             value = os.path.abspath(os.path.expanduser(value))
         lines.append(f"Environment={quoted(f'{name}={value}')}\n")
     return "".join(lines)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -143,10 +144,10 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--join",
-    metavar="URL",
+    metavar="BUNDLE|URL",
     envvar="MAXWELL_JOIN",
-    help="Join a cluster through this NATS server, such as nats://host:4222.  [default: "
-    "MAXWELL_JOIN]",
+    help="Join a cluster with a bundle from `maxwell cluster init`, or through your own NATS "
+    "server, such as nats://host:4222.  [default: MAXWELL_JOIN]",
 )
 @click.option(
     "--name",
@@ -154,7 +155,7 @@ if TYPE_CHECKING:
     "name",
     cls=Option,
     metavar="NAME",
-    help="Name of this node in the cluster.  [default: generated]",
+    help="Name of this node in the cluster.  [default: the bundle's, or generated]",
 )
 @service_options
 @click.option(
@@ -222,7 +223,7 @@ def command(
       maxwell up --power 12W
       maxwell up node.toml --http 7654
       maxwell up --e2b 7655
-      maxwell up --join nats://host:4222 --name worker-1
+      maxwell up --join maxwell-cluster/box-1
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if power is not None and budget is not None:
@@ -273,7 +274,7 @@ def command(
         None if e2b_address is None else _e2b(e2b_address, fleet.node, allow_tenant_builds),
     )
     state_dir = StateDirectory(state or default_state_dir())
-    try:
+    with closing(state_dir), ExitStack() as stack:
         is_new = not state_dir.database.exists()
         core_power = load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new)
         if fleet.node.core_power_mw is not None:
@@ -305,6 +306,8 @@ def command(
         retention = RetentionPolicy(
             total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS
         )
+        if cluster and cluster["bundle"]:
+            _start_nats(cluster["bundle"], state_dir.path, stack)
         server = Daemon(
             fleet.node,
             state_dir,
@@ -318,8 +321,6 @@ def command(
             cancels_batches=cancel_batches,
         )
         server.run(Path.cwd())
-    finally:
-        state_dir.close()
     return 0
 
 
@@ -342,19 +343,32 @@ def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
     """Returns the cluster settings.
 
     Raises:
-        ConfigError: MX1000 if the URL or node name is invalid.
+        ConfigError: MX1000 if the bundle, URL or node name is invalid.
     """
+    from maxwell.cluster.transport.bundle import ENV_KEY_FILE, load_bundle
     from maxwell.cluster.transport.env_keys import take_key_file
     from maxwell.cluster.transport.join_option_validation import check_join
 
-    check_join(url, name)
+    if bundle := load_bundle(url) if os.path.exists(url) else None:
+        url, name = bundle.url, name or bundle.manifest.name
+    check_join(url, name, bundle)
     os.environ.pop("MAXWELL_JOIN", None)  # Jobs must not inherit the URL's password.
     return {
         "url": url,
         "name": name,
         "state": str(state.absolute()),
-        "env_key_file": take_key_file(),
+        "env_key_file": take_key_file(str(bundle.path / ENV_KEY_FILE) if bundle else ""),
+        "bundle": str(bundle.path) if bundle else "",
     }
+
+
+def _start_nats(directory: str, state: Path, stack: ExitStack) -> None:
+    """Runs the bundle's NATS server, if it has one, until `stack` closes."""
+    from maxwell.cluster.transport.bundle import load_bundle
+    from maxwell.cluster.transport.bundle_server import BundleServer
+
+    if (bundle := load_bundle(directory)).server:
+        stack.enter_context(closing(BundleServer(bundle, bundle.server, state))).start()
 
 
 def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:

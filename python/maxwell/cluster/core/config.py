@@ -17,6 +17,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The node's state directory."""
     env_key_file: str = ""
     """The file with the keys that encrypt jobs' environment variables."""
+    bundle: str = ""
+    """The directory from `maxwell cluster init`, if the node joins with one."""
     idle_mw: int = 0
     """The node's idle power draw."""
     full_mw: int = 0

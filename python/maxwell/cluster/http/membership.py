@@ -36,6 +36,8 @@ def membership_of(member: Member) -> Membership:
         state, reason = "disconnected", "has no connection to NATS"
     elif not has_lease:
         state, reason = "no_lease", "has no lease: NATS or the node's engine is not responding"
+    if reason and member.nats_warnings.outage:
+        reason += f" ({member.nats_warnings.outage})"
     if reason and not has_lease and reconciler.attempts:
         reason += "; its cluster jobs are paused"
     return Membership(

@@ -11,17 +11,20 @@ from maxwell.vm.monitors.selection import has_vm_programs
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.cluster.transport.bundle import Bundle
     from maxwell.cluster.transport.connection import Client
 
 
 class MemberHost:
     """This machine. A subclass can put the same member on another kind, such as a simulated one."""
 
+    bundle: Bundle | None = None
+
     async def connect(
         self, url: str, name: str, *, on_denied: Callable[[str], None], log: Callable[[str], None]
     ) -> Client:
         """Connects to NATS; see `maxwell.cluster.transport.connection.connect`."""
-        return await connect(url, name, on_denied=on_denied, log=log)
+        return await connect(url, name, on_denied=on_denied, log=log, bundle=self.bundle)
 
     def memory_bytes(self) -> int:
         """Returns the memory that the node may use."""

@@ -54,7 +54,7 @@ class QueueWorker:
         if assignment.has_queue and not is_open:
             log(
                 f"cannot use the NATS stream {STREAM}, so jobs start without waiting for free "
-                "cores; give this node's NATS user the permissions in `maxwell docs cluster`"
+                f"cores; {self._queue.failure}"
             )
         assignment.has_queue = is_open
         return is_open

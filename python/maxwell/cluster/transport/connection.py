@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
 from nats.errors import Error as NatsError
 
+from maxwell.cluster.transport.bundle import TLS_NAME, Bundle
 from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.nats_client import ReconnectingClient
@@ -25,6 +26,7 @@ RECONNECT_TIMEOUT_S: Final = 2
 Failover takes three 2 s ping intervals plus this timeout. That fits within the 16 s or more that
 remain on the node's lease.
 """
+RECONNECT_FAILED: Final = "failed to reconnect to NATS"
 _OPTIONAL_SUBJECTS: Final = ("stream.update", "stream.msg.get", "maxwell_queue", "maxwell.queue.")
 """A node can take part without the permission to use these."""
 
@@ -110,6 +112,7 @@ async def connect(
     *,
     on_denied: Callable[[str], None] = lambda _: None,
     log: Callable[[str], None] = lambda _: None,
+    bundle: Bundle | None = None,
 ) -> Client:
     """Connects to NATS, with automatic reconnection after the first success.
 
@@ -120,6 +123,7 @@ async def connect(
         on_denied: called with the text of each permission violation.
         log: called with a message when the connection is lost, rejected or restored, and with
             the client's other errors.
+        bundle: supplies the credentials and the authority, instead of the environment.
 
     Raises:
         NodeError: MX2030 if the connection fails, or the server's `max_payload` is too small.
@@ -140,18 +144,22 @@ async def connect(
             if client.is_connected:
                 log(f"error on the connection to NATS at {redact_url(url)}: {reason}")
             else:
-                log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
+                log(f"{RECONNECT_FAILED} at {redact_url(url)}: {reason}; retrying")
 
     async def on_reconnected() -> None:
         logged.clear()
         log(f"reconnected to NATS at {redact_url(url)}")
 
     servers = [server.strip() for server in url.split(",")]
-    client = cast("Any", ReconnectingClient())
-    tls, is_usable = tls_context(url), False
+    client = cast("Any", ReconnectingClient(url, bundle))
+    # A connection to this machine's own server outlasts the loss of any other machine.
+    prefers_last = bool(bundle and bundle.server)
+    tls, is_usable = tls_context(url, bundle), False
     try:
         await client.connect(
-            servers=servers,
+            servers=servers[::-1] if prefers_last else servers,
+            dont_randomize=prefers_last,
+            tls_hostname=bundle and TLS_NAME,
             name=f"maxwell {name}",
             tls=tls,
             connect_timeout=5,

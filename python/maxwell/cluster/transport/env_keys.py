@@ -38,13 +38,13 @@ def load_keys(path: str) -> list[bytes]:
     return parse_keys(decode_text(data, name=ENV_KEY_VARIABLE))
 
 
-def take_key_file() -> str:
+def take_key_file(default: str = "") -> str:
     """Returns the path of the configured key file, and unsets it so that jobs do not inherit it.
 
     Raises:
         ConfigError: see `load_keys`.
     """
-    if path := os.environ.pop(ENV_KEY_VARIABLE, ""):
+    if path := os.environ.pop(ENV_KEY_VARIABLE, "") or default:
         path = os.path.abspath(os.path.expanduser(path))
         load_keys(path)
     return path

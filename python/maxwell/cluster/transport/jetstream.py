@@ -50,6 +50,7 @@ _WRONG_REVISION: Final = (10071, 10164)
 _NO_REPLICAS: Final = (10074, 10005)
 """Error codes for a standalone server, and for too few servers being available now."""
 _JOB_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
+_NEEDS_SIZE: Final = 10113
 _TOO_LARGE: Final = 10054
 _log = logging.getLogger(__name__)
 
@@ -402,17 +403,34 @@ class ClusterStore:
             _log.warning("ignoring invalid cluster record %s: %s", key, error)
 
 
-async def create_stream(js: Any, config: StreamConfig) -> StreamConfig:  # noqa: ANN401 - untyped context
-    """Creates a stream if it is missing, with three replicas if enough servers exist."""
-    try:
+async def create_stream(js: Any, config: StreamConfig, size_bytes: int = 256 << 20) -> StreamConfig:  # noqa: ANN401 - untyped context
+    """Creates a stream if it is missing, with three replicas if enough servers exist.
+
+    The stream is limited to `size_bytes` only if the NATS account requires a limit.
+    """
+    with suppress(NotFoundError):
         return (await js.stream_info(config.name)).config
-    except NotFoundError:
+    settings = {"num_replicas": REPLICAS}
+    while True:
         try:
-            return (await js.add_stream(config, num_replicas=REPLICAS)).config
+            return (await js.add_stream(config, **settings)).config
         except APIError as error:
-            if error.err_code not in _NO_REPLICAS:
+            if error.err_code in _NO_REPLICAS and settings["num_replicas"] > 1:
+                settings["num_replicas"] = 1
+            elif error.err_code == _NEEDS_SIZE and "max_bytes" not in settings:
+                settings["max_bytes"] = size_bytes
+            else:
                 raise
-            return (await js.add_stream(config, num_replicas=1)).config
+
+
+def describe_failure(error: Exception) -> str:
+    """Returns the server's reason for a failed request. It does not answer a forbidden one."""
+    if isinstance(error, APIError) and error.description:
+        return f"NATS answered: {error.description}"
+    return (
+        "check that JetStream is enabled and that this node's NATS user has the permissions from "
+        "`maxwell cluster permissions NAME`"
+    )
 
 
 def is_clustered(info: StreamInfo) -> bool:

@@ -2,18 +2,49 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from nats.aio.client import Client
 from nats.errors import Error as NatsError
+from nats.js import JetStreamContext
 
-from maxwell.cluster.transport.credentials import load_credentials
+from maxwell.cluster.transport.credentials import load_credentials, tls_context
+from maxwell.cluster.transport.jetstream import REPLICAS
 from maxwell.cluster.transport.payload_limit import check_server_limit
 from maxwell.errors import MaxwellError
 
+if TYPE_CHECKING:
+    import ssl
+
+    from nats.js.api import StreamConfig, StreamInfo
+
+    from maxwell.cluster.transport.bundle import Bundle
+
+
+class _ReplicatedContext(JetStreamContext):
+    """Fails to create a stream until all of its replicas can be placed."""
+
+    async def add_stream(self, config: StreamConfig | None = None, **params: object) -> StreamInfo:
+        return await super().add_stream(config, **params | {"num_replicas": REPLICAS})  # pyright: ignore[reportUnknownMemberType]
+
 
 class ReconnectingClient(Client):
-    """Reconnects after server errors, reloads credentials, and tracks the payload limit."""
+    """Reconnects after server errors, reloads its secrets, and tracks the payload limit."""
+
+    def __init__(self, url: str, bundle: Bundle | None) -> None:
+        super().__init__()
+        self._url, self._bundle = url, bundle
+
+    @property
+    def ssl_context(self) -> ssl.SSLContext:
+        try:
+            return tls_context(self._url, self._bundle) or super().ssl_context
+        except MaxwellError as error:
+            raise NatsError(error.message) from error
+
+    def jetstream(self, **opts: Any) -> JetStreamContext:  # noqa: ANN401
+        is_replicated = self._bundle and self._bundle.is_replicated
+        return (_ReplicatedContext if is_replicated else JetStreamContext)(self, **opts)
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         # The base class misses an account's or user's limit, which follows the handshake.
@@ -34,7 +65,7 @@ class ReconnectingClient(Client):
         try:
             if self.options["allow_reconnect"]:
                 check_server_limit(self.max_payload)  # The client then tries another server.
-            credentials = load_credentials()
+            credentials = load_credentials(self._bundle)
         except MaxwellError as error:
             raise NatsError(error.message) from error
         if credentials is not None:

@@ -10,6 +10,8 @@ from nats.errors import Error as NatsError
 from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType
 
 from maxwell.cluster.transport import jetstream, work_queue
+from maxwell.cluster.transport.connection import RECONNECT_FAILED
+from maxwell.cluster.transport.storage_errors import out_of_storage_error
 from maxwell.util.ip_classification import is_loopback
 
 if TYPE_CHECKING:
@@ -17,9 +19,13 @@ if TYPE_CHECKING:
 
     from nats.js.api import StreamConfig
 
+    from maxwell.cluster.transport.bundle import Bundle
     from maxwell.cluster.transport.connection import Client
     from maxwell.errors import MaxwellError
 
+_TRIES_BEFORE_WARNING: Final = 4
+_LAG_MAX: Final = 100
+"""A healthy replica can be a few writes behind."""
 _UNKNOWN_SYNC: Final = (
     "NATS does not show clients its `sync_interval`; unless it is `always`, a power failure can "
     "lose acknowledged writes"
@@ -34,11 +40,14 @@ class NatsWarnings:
 
     Attributes:
         current: the problems that the latest check found, for `maxwell node ls`.
+        outage: why the node cannot use NATS, if that is known.
     """
 
-    def __init__(self, url: str, log: Callable[[str], None]) -> None:
+    def __init__(self, url: str, log: Callable[[str], None], bundle: Bundle | None = None) -> None:
         hosts = (urlsplit(server.strip()).hostname or "" for server in url.split(","))
-        self._is_local = all(map(is_loopback, hosts))
+        self._is_local = bool(bundle) or all(map(is_loopback, hosts))
+        self._servers = bundle.manifest.servers if bundle and bundle.is_replicated else []
+        self.outage = ""
         self._log = log
         self._is_joining = True
         self._logged: set[str] = set()
@@ -46,13 +55,38 @@ class NatsWarnings:
 
     def on_connect_error(self, error: MaxwellError) -> None:
         """Records why this node has not joined yet."""
+        self.outage = error.message
         self._report([f"{error.message}; retrying (hint: {error.hint})"])
+
+    def on_connection_event(self, text: str) -> None:
+        """Logs a message from `connect`."""
+        if not text.startswith(RECONNECT_FAILED):
+            self.outage = ""
+        elif "CERTIFICATE" not in self.outage:  # That matters more than one stopped server.
+            self.outage = text
+        self._log(text)
+
+    def on_open_error(self, error: Exception, tries: int) -> None:
+        """Records why the stream is unavailable, unless an election may be the only reason."""
+        if self._servers and not out_of_storage_error(error):
+            names = ", ".join(f"{server.name} ({server.address(1)})" for server in self._servers)
+            self.outage = (
+                f"waiting for the NATS servers of {names} to reach each other; a new cluster needs "
+                "`maxwell up` on all three, and an existing one on two"
+            )
+        elif tries >= _TRIES_BEFORE_WARNING:
+            self.outage = (
+                f"failed to open the cluster's stream; {jetstream.describe_failure(error)}"
+            )
+        else:
+            return
+        self._report([self.outage])
 
     async def check(self, store: jetstream.ClusterStore, client: Client) -> None:
         """Upgrades and checks the streams. Raises `TimeoutError` or `NatsError` if it cannot."""
         js = client.jetstream(timeout=jetstream.REQUEST_TIMEOUT_S)
         if self._is_joining:
-            self._is_joining, self.current = False, []
+            self._is_joining, self.current, self.outage = False, [], ""
         warnings = await store.upgrade_stream()
         info = await js.stream_info(jetstream.STREAM)
         warnings += _lossy_settings(info.config)
@@ -68,6 +102,11 @@ class NatsWarnings:
                     "the job queue has fewer replicas than the cluster state; run `nats stream "
                     f"edit {work_queue.STREAM} --replicas {info.config.num_replicas}`"
                 )
+        warnings += (
+            f"the NATS server of {peer.name} is down or catching up; do not stop another one"
+            for peer in (self._servers and info.cluster.replicas) or ()
+            if peer.offline or (peer.lag or 0) > _LAG_MAX
+        )
         self._report(warnings)
 
     def _report(self, warnings: list[str]) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from nats.errors import Error as NatsError
 from nats.js.api import ConsumerConfig, RetentionPolicy, StreamConfig
-from nats.js.errors import NotFoundError
+from nats.js.errors import APIError, NotFoundError
 
 from maxwell.cluster.core.actions import Enqueue
 from maxwell.cluster.transport import jetstream
@@ -29,6 +29,7 @@ ACK_WAIT_S: Final = 5
 """A message goes to another node if its node does not decide within this time."""
 NODES_MAX: Final = 10_000
 """Bounds the waiting pulls and the undecided messages, of which each node has one."""
+_TOO_MANY_PENDING: Final = 10121
 _NO_MESSAGE: Final = ("404", "408")
 
 
@@ -38,6 +39,8 @@ class WorkQueue:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._js = client.jetstream(timeout=jetstream.REQUEST_TIMEOUT_S)
+        self.failure = ""
+        """Why `open` last returned False."""
 
     async def open(self) -> bool:
         """Creates the queue if it is missing. Returns False if only the queue is inaccessible.
@@ -57,8 +60,8 @@ class WorkQueue:
         )
         for _ in range(3):  # Its leader may be elected later than the store's.
             replicas = (await self._js.stream_info(jetstream.STREAM)).config.num_replicas
-            with suppress(TimeoutError, NatsError):
-                stored = await jetstream.create_stream(self._js, config)
+            try:
+                stored = await jetstream.create_stream(self._js, config, 16 << 20)
                 try:
                     await self._js.consumer_info(STREAM, CONSUMER)
                 except NotFoundError:
@@ -66,6 +69,11 @@ class WorkQueue:
                 if (stored.num_replicas or 1) < replicas:
                     with suppress(TimeoutError, NatsError):  # The permission is optional.
                         await self._js.update_stream(stored, num_replicas=replicas)
+            except (TimeoutError, NatsError) as error:
+                self.failure = jetstream.describe_failure(error)
+                if isinstance(error, APIError) and error.err_code == _TOO_MANY_PENDING:
+                    consumer.max_ack_pending = None  # The server then applies its limit.
+            else:
                 return True
             await asyncio.sleep(1)
         return False
