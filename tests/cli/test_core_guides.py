@@ -148,7 +148,7 @@ def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
     reader.repeat("maxwell node ls", "a", "dead")
     reader.type("maxwell node rm a")
     reader.environment["MAXWELL_JOIN"] = f"nats://127.0.0.1:{port}"
-    reader.start(f"{reader.find('maxwell up --name a')} --state new --cells 1 --port 0")
+    reader.start("maxwell up --name a --state new --cells 1 --port 0")
     reader.repeat("maxwell node ls", "a", "up")
     reader.environment["MAXWELL_NODE"] = str(project / "new")
     reader.repeat("maxwell account ls", "lab", "a")
