@@ -8,7 +8,8 @@ from frameworks.project import PROGRAMS, Run
 from support.provider import directive
 
 pytestmark = pytest.mark.slow
-WORST_CASE_MICROUSD = 1_300_000
+WORST_CASE_MICROUSD = 2_570_000
+"""The reservation for a call to gpt-5 that names no tier: its longest reply at priority price."""
 
 
 @pytest.mark.parametrize(
