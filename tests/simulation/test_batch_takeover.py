@@ -1,12 +1,14 @@
 """A portable batch follows its account, and its result is corrected when late results arrive."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core import leases
 from maxwell.cluster.core.state_schema import PAYER_SCHEMA
+from maxwell.cluster.jobs.kept_results import KeptResults
 from maxwell.daemon.services import batch_quotas
 from maxwell.daemon.storage import batch_state
 from simulation.machine.programs import Script, Sleep, Write
@@ -40,14 +42,14 @@ async def outcomes(batch, via):
 
 
 @simulated
-async def test_batch_succeeds_once_its_submitter_returns_for_the_results(world):
+async def test_batch_is_written_back_once_its_submitter_returns(world):
     a, b = await funded_cluster(world, "ab")
     terms = {"kind": "carried", "restart": "lost", "count": 6, "parallel": 2}
     batch = await world.submit(a, "many", WRITE, **terms)
     await world.until(lambda: batch.members)
     a.crash()
     await await_holder(b)
-    assert (await world.wait(batch, via=b)).batch.failures == {"results_missing": 6}
+    assert (await world.wait(batch, via=b)).batch.succeeded == 6
     await join(a)
     await await_holder(a, b)
     await world.until(lambda: len(list(world.root.glob("work/out*"))) == 6, interval_s=0.5)
@@ -63,6 +65,7 @@ async def test_batch_succeeds_once_its_submitter_returns_for_the_results(world):
 async def test_finished_batch_is_corrected_after_its_home_has_failed(world, fault):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(batch_state, "FAILED_INDEXES_MAX", 2)
+        patch.setattr(KeptResults, "keep", AsyncMock(return_value=("", [])))  # As in 0.3.0.
         a, b, c = await funded_cluster(world, "abc")
         await open_unaudited(a, "lab", "1 kJ")
         await drain(b)

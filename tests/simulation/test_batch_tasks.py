@@ -262,25 +262,6 @@ async def test_retry_waits_for_the_outcome_of_a_task_whose_node_is_down(world, f
         assert (await retry(batch, a)).batch.succeeded == 3
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("then", ["return", "remove"])
-@simulated
-async def test_task_succeeds_only_once_its_files_are_delivered(world, then):
-    a, b = await funded_cluster(world, "ab")
-    await open_unaudited(a, "lab", "1 kJ")
-    await drain(b)
-    batch = define(world, a, Script((Sleep(3), Write("out"))), 1, account="lab")
-    await world.send(batch, via=b)
-    await world.until(lambda: running(world))
-    b.crash()
-    assert (await world.wait(batch)).batch.failures == {"results_missing": 1}
-    await (join if then == "return" else a.client.remove)(b)
-    await asyncio.sleep(20)
-    (result,) = await results(batch, a)
-    assert result.cause == ("" if then == "return" else "results_missing")
-    batch.is_over = True  # The invariants count a job whose results are missing as a success.
-
-
 @simulated
 async def test_plain_batch_counts_a_job_on_a_lost_node_with_its_cause(world):
     a, b = await funded_cluster(world, "ab")

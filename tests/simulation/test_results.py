@@ -1,12 +1,19 @@
 """A carried job's results arrive, or the job says that they did not."""
 
 import asyncio
-import re
 import shutil
-import tarfile
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
+from maxwell.api.log_files import STDOUT, LogWriter
+from maxwell.api.state_dir import LOGS_DIR
+from maxwell.client import requests
+from maxwell.client.aio import AsyncProcess
+from maxwell.cluster.core import job_watch
+from maxwell.cluster.jobs import result_store
+from maxwell.errors import MaxwellError, NodeError
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import drain, drained, funded_cluster, join, status_when
@@ -23,11 +30,15 @@ def outputs(world):
     return [path.read_text() for path in sorted(world.root.glob("work/out*"))]
 
 
-def kept_names(node, status):
-    """Lists the archive that a job's warnings point to."""
-    (path,) = re.findall(rf"node {node.name} .*STATE/(\S+)", "\n".join(status.warnings))
-    with tarfile.open(node.state / path) as archive:
-        return archive.getnames()
+async def download(world, node, name):
+    """Runs the real client's download, and returns the files in its directory."""
+
+    async def chunks(path):
+        yield await node.client.get(path)
+
+    client = SimpleNamespace(ask=node.client.ask, chunks=chunks, on_warning=pytest.fail)
+    await AsyncProcess(client, name).download(root := world.root / "got")
+    return sorted(path.name for path in root.glob("*") if path.is_file())
 
 
 @simulated
@@ -48,21 +59,19 @@ async def test_results_wait_on_two_nodes_for_the_submitted_directory(world, then
     terms = {"kind": "carried", "account": "lab", "count": 3, "parallel": 1}
     batch = await world.submit(b, "j", WRITES, via=a, **terms)
     await a.stop()
-    await world.wait(batch)
-    job = batch.member(3)
-    status = await world.status(job)
-    assert ((await world.wait(job)).cause, status.cause) == ("results_missing",) * 2
-    assert kept_names(b, status) == kept_names(c, status) == ["./out3", "."]
+    for status in (await world.wait(batch), await world.wait(job := batch.member(3))):
+        assert status.exit_code == 0
+        assert f"maxwell wait {status.name} --download DIR" in status.warnings[-1]
     c.destroy()
     if then == "returns":
         await join(a)
-        await status_when(job, lambda status: status.cause == "exited")
+        await world.until(lambda: len(outputs(world)) == 3, timeout_s=60, interval_s=1)
         await world.until(lambda: len(stored(a, b)) == 1, timeout_s=60, interval_s=1)
-        assert len(outputs(world)) == 3
     else:
         await b.client.remove(a)
-        status = await status_when(job, lambda status: "removed" in status.reason)
-        assert kept_names(b, status) == ["./out3", "."]
+        status = await status_when(job, lambda status: "removed" in str(status.warnings))
+        assert status.cause == "exited"
+    assert await download(world, b, "j") == ["out1", "out2", "out3"]
 
 
 @simulated
@@ -76,7 +85,8 @@ async def test_input_is_copied_again_when_its_replica_is_lost(world):
     a.crash()
     shutil.rmtree(a.state / "uploads")
     await drain(c, on=False)
-    assert kept_names(c, await world.wait(job, via=c)) == ["./out", "."]
+    await world.wait(job, via=c)
+    assert await download(world, c, "j") == ["out"]
 
 
 @simulated
@@ -93,3 +103,112 @@ async def test_superseded_attempt_has_a_lower_token_and_delivers_nothing(world):
     await asyncio.sleep(5)
     assert list(b.state.glob("jobs/*.1")) == []
     assert [path.name for path in world.root.glob("work/*")] == ["out2"]
+
+
+async def log_of(node, name, query=""):
+    return await node.client.get(f"/v1/processes/{name}/logs?text=1&{query}")
+
+
+async def prints(world, node, name, *parts, bytes_max=1 << 20):
+    """Logs output for a running job."""
+    await asyncio.sleep(1)
+    pid = (await node.client.ask(requests.process(name))).pid
+    writer = LogWriter(node.state / LOGS_DIR, bytes_max=bytes_max)
+    for part in parts:
+        writer.write(pid, STDOUT, part)
+
+
+@simulated
+async def test_delivered_results_survive_a_restart_and_two_losses(world):
+    a, b, c = await funded_cluster(world, "abc")
+    async with drained(b), drained(c):
+        batch = await world.submit(a, "j", WRITES, kind="carried", count=2, parallel=2)
+        await world.wait(batch)
+    b.crash()
+    await join(b)
+    for node in (a, b):
+        node.destroy()
+        await asyncio.sleep(45)
+    for _ in range(2):
+        assert await download(world, c, "j") == ["out1", "out2"]
+    log = (world.root / "got/maxwell-logs/j-1.1.stdout").read_bytes()
+    assert await log_of(c, "j-1") == await log_of(c, "j-1", "attempt=1") == log
+
+
+@simulated
+async def test_rotated_log_of_a_module_outlives_its_row_and_its_node(world):
+    a, b, c = await funded_cluster(world, "abc")
+    await drain(b, c)
+    job = await world.submit(a, "j", Script((Sleep(2),)))
+    await prints(world, a, "j", b"a" * 9_000, b"b" * 9_000, b"c", bytes_max=10_000)
+    await world.wait(job)
+    with patch.multiple(job_watch, FINISHED_JOBS_MAX=0, FINISHED_JOBS_MIN=0):
+        await asyncio.sleep(20)
+    a.destroy()
+    assert (await log_of(c, "j", "from=17998")).startswith(b"bbcattempt 1")
+    assert (await c.client.ask(requests.wait("j"))).outcome == "finished"
+    assert await download(world, c, "j") == []
+    assert "rotated" in (world.root / "got/maxwell-logs/j.1.notes").read_text()
+
+
+@simulated
+async def test_expired_results_are_named_and_keep_their_outcome(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = await world.submit(a, "j", WRITES, kind="carried", count=2, parallel=2)
+    await world.wait(batch)
+    assert await download(world, a, "j") == ["out1", "out2"]
+    await a.stop()
+    await asyncio.sleep(61)
+    with patch.object(result_store, "RESULT_DAYS", 0):
+        await join(a)
+    with pytest.raises(NodeError, match=r"j-1, j-2 \(expired"):
+        await download(world, a, "j")
+    assert (await world.wait(batch)).batch.succeeded == 2
+
+
+@simulated
+async def test_job_succeeds_only_once_a_peer_has_its_files(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(b)
+    (b.state / "results.db").mkdir()
+    job = await world.submit(a, "j", Script((Write("out"),)), kind="carried")
+    waiting = asyncio.create_task(world.wait(job))
+    await asyncio.sleep(10)
+    assert not waiting.done()
+    assert "waits until two nodes" in (await world.status(job, via=b)).warnings[-1]
+    (b.state / "results.db").rmdir()
+    assert (await waiting).outcome == "finished"
+    a.destroy()
+    assert await download(world, b, "j") == ["out"]
+
+
+@simulated
+async def test_full_store_refuses_new_work_and_loses_none(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = await world.submit(a, "j", WRITES, kind="carried", count=12, parallel=2)
+    with patch.object(result_store, "shutil", wraps=shutil) as disk:
+        disk.disk_usage.return_value = SimpleNamespace(total=0, free=12_000)
+        await asyncio.sleep(30)
+        with pytest.raises(MaxwellError, match="full on node a and node b"):
+            await world.submit(a, "more", WRITES, kind="carried")
+        progress = (await world.status(batch)).batch
+        assert progress.failed == 0 < progress.succeeded < 12
+    assert (await world.wait(batch)).batch.succeeded == len(await download(world, b, "j")) == 12
+
+
+@simulated
+async def test_grant_reads_no_result_and_a_pinned_job_has_none(world):
+    (a,) = await funded_cluster(world, "a")
+    status = await world.wait(await world.submit(a, "j", Script((Write("o"),)), kind="carried"))
+    grant = await world.make_grant(a, "10 J")
+    for resource in ("logs", "directory"):
+        path = f"/v1/processes/j/{resource}?result="
+        await a.client.get(path + status.result_id)
+        with pytest.raises(NodeError, match="not found"):
+            await a.client.get(path + status.result_id, grant=grant.token)
+        for invalid in (".", "../x", "x.0", ".1", "x." + "9" * 30):
+            with pytest.raises(NodeError, match="has expired"):
+                await a.client.get(path + invalid)
+    await world.wait(await world.submit(a, "pinned", Script(), kind="command"))
+    with pytest.raises(MaxwellError, match="no stored results"):
+        await download(world, a, "pinned")

@@ -162,23 +162,23 @@ async def test_results_wait_for_a_disk_that_is_briefly_full(world):
 
 @simulated
 async def test_results_arrive_once_a_disk_that_stayed_full_has_room(world):
-    a, b = await funded_cluster(world, "ab")
+    a, b, _ = await funded_cluster(world, "abc")
     async with drained(a):
         job = await world.submit(a, "job", Script((Sleep(2), Write("out"))), **CARRIED)
         await world.running(job)
     a.disk.is_on_reserve = True
     status = await world.wait(job, via=b)
-    assert (status.outcome, status.cause) == ("lost", "results_missing")
+    assert (status.outcome, status.cause) == ("finished", "exited")
     a.disk.is_on_reserve = False
     await await_recovery(b)
     assert (await world.wait(job, via=b)).outcome == "finished"
     assert (world.root / "work/out").read_text()
-    assert status.reason == "results not delivered: node a cannot write to its disk"
+    assert "results not delivered: node a cannot write to its disk" in status.warnings
 
 
 @simulated
-async def test_batch_is_corrected_once_a_disk_that_stayed_full_has_room(world):
-    a, b = await funded_cluster(world, "ab")
+async def test_batch_is_written_back_once_a_disk_that_stayed_full_has_room(world):
+    a, b, _ = await funded_cluster(world, "abc")
     script = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
     async with drained(a):
         batch = await world.submit(a, "many", script, count=6, parallel=2, **CARRIED)
@@ -186,7 +186,7 @@ async def test_batch_is_corrected_once_a_disk_that_stayed_full_has_room(world):
         await asyncio.sleep(1)
     a.disk.is_on_reserve = True
     await await_holder(b)
-    assert (await world.wait(batch, via=b)).batch.failures == {"results_missing": 6}
+    assert (await world.wait(batch, via=b)).batch.succeeded == 6
     a.disk.is_on_reserve = False
     await await_recovery(b)
     await await_holder(a, b)

@@ -285,6 +285,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The UUIDs of the assigned cards; empty until the process starts."""
     directory_id: str = ""
     """Identifies the uploaded working directory, from which results can be downloaded."""
+    result_id: str | msgspec.UnsetType = msgspec.UNSET
+    """Identifies the files and logs that a cluster keeps of an exited job, or is `empty`."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET

@@ -598,36 +598,57 @@ class SyncProcess(Handle):
         return ports
 
     def download(self, directory: str | os.PathLike[str] = ".", *, delete: bool = False) -> None:
-        """Writes the files that a remote VM created or changed to a local directory.
+        """Writes the files that a cluster job, a batch of them or a remote VM has changed.
 
         A file that was changed or deleted locally is saved as `NAME.JOB`. The job's deletions are
-        not applied.
+        not applied. The logs of cluster jobs go to the subdirectory `maxwell-logs`.
 
         Args:
             directory: the destination, usually the directory that was uploaded.
-            delete: whether to delete the node's copy afterwards, which frees the upload quota. It
+            delete: whether to delete a remote VM's copy afterwards, to free the upload quota. It
                 is retained if a file could not be written or a job still uses it.
+
+        Raises:
+            NodeError: MX2032 if results are missing, once all others have been written.
         """
+        from maxwell.client.result_plan import ResultPlan
+
+        status = self.info()
+        has_tasks = status.batch and status.node and not status.directory_id
+        plan = ResultPlan(status, list(self.tasks()) if has_tasks else [])
+        if plan.is_kept:
+            for name, path in plan.archives:
+                with plan.collecting_errors(name):
+                    if not self._extract(name, path, b"{}", directory):
+                        plan.missing[name] = "some files could not be written"
+            plan.check()
+            return
+        path = requests.directory_path(self.name)
+        manifest_path = requests.directory_path(self.name, manifest=True)
+        manifest = b"".join(list(self._node.chunks(manifest_path)))
+        if self._extract(self.name, path, manifest, directory) and delete:
+            with suppress(NodeError), self._node.opened("DELETE", path):
+                pass
+
+    def _extract(
+        self, job: str, path: str, manifest: bytes, directory: str | os.PathLike[str]
+    ) -> bool:
+        """Downloads and extracts an archive, and returns whether every file was written."""
         from pathlib import Path
         from tempfile import NamedTemporaryFile
 
         from maxwell.client.work_directory import write_results
 
-        path = requests.directory_path(self.name)
-        manifest_path = requests.directory_path(self.name, manifest=True)
-        manifest = b"".join(list(self._node.chunks(manifest_path)))
         with NamedTemporaryFile(prefix="maxwell-results-", suffix=".tar") as archive:
             for data in self._node.chunks(path):
                 archive.write(data)
             archive.flush()
             warnings, is_complete = run_blocking(
-                write_results, Path(archive.name), manifest, Path(directory), self.name
+                write_results, Path(archive.name), manifest, Path(directory), job
             )
         for text in warnings:
             self._node.on_warning(text)
-        if delete and is_complete:
-            with suppress(NodeError), self._node.opened("DELETE", path):
-                pass
+        return is_complete
 
 
 def connect_sync(

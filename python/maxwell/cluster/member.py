@@ -28,6 +28,7 @@ from maxwell.cluster.jobs.engine_monitor import EngineMonitor
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.error_boundary import log, supervise
 from maxwell.cluster.jobs.file_transfer import JobFiles
+from maxwell.cluster.jobs.kept_results import KeptResults
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.jobs.queue_worker import QueueWorker
@@ -126,6 +127,7 @@ class Member:
         self._store_tasks: set[asyncio.Task[None]] = set()
         self.env: Final = EnvEncryption(self.reconciler, config.env_key_file)
         self.files: Final = JobFiles(self, uploads)
+        self.results: Final = KeptResults(self, Path(config.state))
         self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
         self.billing: Final = RemoteBilling(self, engine)
@@ -189,6 +191,7 @@ class Member:
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.results.run),
+                    supervise("keeping results", self.results.run),
                     supervise("deleting VM checkpoints", self.vms.sweep),
                     self.rewards.register(store),
                     self._run_thermal(store),

@@ -80,7 +80,7 @@ def join(
         holder_app=GrantAuthMiddleware(holder_app, owner_only=False),
         operator_app=App(local, [*forwarder.home_routes, *jobs.proxied_routes]),
     )
-    peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads)
+    peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes)
     keys = PeerKeys(member, logs.parent)
     peer_app = App(
         local,

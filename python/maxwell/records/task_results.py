@@ -8,6 +8,10 @@ import msgspec
 
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
 PIDS_MAX: Final = 64
+RESULT_DAYS: Final = 7
+"""How long a cluster keeps the files and logs of an attempt."""
+EMPTY_RESULT: Final = "empty"
+"""The `result_id` of an attempt that changed no files and logged nothing."""
 
 
 class TaskList(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -56,6 +60,8 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     calls: int = 0
     cost_microusd: int = 0
     energy_uj: int = 0
+    result_id: str = ""
+    """See `Process.result_id`."""
 
 
 class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

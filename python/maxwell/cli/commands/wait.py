@@ -17,7 +17,8 @@ from maxwell.cli.daemon_connection import (
     print_json,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, print_warning, printable
+from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning, printable
+from maxwell.errors import NodeError
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 @click.option(
     "--download",
     metavar="DIR",
-    help="Write the files that a VM on a remote node created or changed to this directory, and "
-    "delete the node's copy.",
+    help="Write the changed files and the logs of a cluster's portable job or batch to this "
+    "directory. For a VM on a remote node, write its files and delete the node's copy.",
 )
 @json_option
 @node_option
@@ -57,6 +58,7 @@ def command(
     from maxwell.observe.batch_explanation import cut_warning, retry_hint
     from maxwell.observe.process_list_format import exit_status_text
 
+    failures: list[int] = []
     with wake_on_signals(), connect(node) as client, warn_while_waiting(client, names, {}) as live:
 
         def wait(name: str) -> Process:
@@ -73,7 +75,11 @@ def command(
                         print_warning(f"{name}: {warning}")
             if download is not None:
                 client.on_warning = print_warning
-                client.process(name).download(download, delete=True)
+                try:
+                    client.process(name).download(download, delete=True)
+                except NodeError as error:  # The status and the advice to retry still apply.
+                    print_maxwell_error(error)
+                    failures.append(error.exit_code)
             elif process.directory_id and not json:
                 option = shlex.join([name, "--download", f"{name}-files"])
                 print_note(f"maxwell: to get its files, run `maxwell wait {option}` within a day")
@@ -88,4 +94,4 @@ def command(
         sys.stdout.flush()
     for warning in filter(None, map(cut_warning, exited)):
         print_warning(warning)
-    return code or returncode(exited[-1]) or 0
+    return code or returncode(exited[-1]) or max(failures, default=0)

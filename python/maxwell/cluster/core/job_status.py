@@ -16,6 +16,7 @@ from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
 from maxwell.records.attempts import AttemptHistory, loss_delay_ns
+from maxwell.records.task_results import RESULT_DAYS
 from maxwell.units import NS_PER_S, format_bytes, format_energy
 
 if TYPE_CHECKING:
@@ -242,6 +243,19 @@ def result_nodes(row: JobRow) -> tuple[str, ...]:
     return row.copies or (row.node,)
 
 
+def has_kept_result(row: JobRow) -> bool:
+    """Returns whether a finished job's outcome is independent of its directory's node."""
+    return '"result_id":' in row.ending
+
+
+def download_advice(name: str) -> str:
+    """Says where the results of a job or batch are, and how to get them."""
+    return (
+        f"the cluster keeps the results for {RESULT_DAYS} days; to get them, run "
+        f"`maxwell wait {shlex.quote(name)} --download DIR` on any node"
+    )
+
+
 def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
     """Returns whether a finished job's results are on their way, so that a waiter must wait."""
     return bool(row.folder_at) and not _blocking_node(row, is_up)
@@ -250,7 +264,8 @@ def is_delivering(row: JobRow, is_up: Callable[[str], bool]) -> bool:
 def awaited_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
     """Returns a node that is down or full, and without which a job's outcome is not final."""
     if row.state == "ended":
-        return _blocking_node(row, is_up) if row.folder_at and row.folder != row.sent else ""
+        is_open = row.folder_at and row.folder != row.sent and not has_kept_result(row)
+        return _blocking_node(row, is_up) if is_open else ""
     is_lost = row.state != "waiting" and row.awaits_its_node and not is_up(row.node)
     return row.node if is_lost else ""
 
@@ -264,20 +279,24 @@ def _blocking_node(row: JobRow, is_up: Callable[[str], bool]) -> str:
 
 
 def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool]) -> api.Process:
-    """Fails the status of a job's last attempt if its results are lost or wait for a node."""
-    if row.state != "ended" or not row.sent:
+    """Adds to the status of a job's last attempt what has become of its results."""
+    if row.state != "ended":
         return process
-    if (ended := exit_record_of(row.ending)) is not None and ended.cause == "results_missing":
-        process = _without_results(process, ended.reason or "")
+    if ended := exit_record_of(row.ending):
+        process = replace(process, result_id=ended.result_id)
+    if ended and ended.cause == "results_missing":
+        process = without_results(process, ended.reason or "")
     if row.folder_at and row.folder != row.sent and (node := _blocking_node(row, is_up)):
         problem = "cannot write to its disk" if is_up(node) else "is down"
         reason = f"results not delivered: node {node} {problem}"
+        if process.result_id:
+            return replace(process, warnings=(*process.warnings, reason, download_advice(row.name)))
         holders = [*filter(is_up, result_nodes(row))] or result_nodes(row)
         kept = (
             f"until node {node} returns, the results are kept on node {' and node '.join(holders)} "
             f"in the tar file STATE/uploads/{row.folder}/data"
         )
-        process = replace(_without_results(process, reason), warnings=(*process.warnings, kept))
+        process = replace(without_results(process, reason), warnings=(*process.warnings, kept))
     return process
 
 
@@ -287,10 +306,11 @@ def with_missing_results(ending: str, error: str) -> str:
     Older nodes drop unknown fields of a row, but preserve and report its exit record.
     """
     ended = exit_record_of(ending) if error else None
-    return ending if ended is None else _encode(_without_results(ended, error)).decode()
+    return ending if ended is None else _encode(without_results(ended, error)).decode()
 
 
-def _without_results(process: api.Process, reason: str) -> api.Process:
+def without_results(process: api.Process, reason: str) -> api.Process:
+    """Fails a status because its results are missing."""
     if process.outcome != "finished":
         return process  # It has already failed, and its warnings mention the results.
     code = process.exit_code or None

@@ -15,7 +15,9 @@ from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
     describe_funding_wait,
     describe_status,
+    download_advice,
     failure_of,
+    has_kept_result,
     is_delivering,
     process_of,
 )
@@ -28,6 +30,7 @@ from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.process_list import ProcessLister
+from maxwell.cluster.http.results import ResultReader, Wanted
 from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import PLACEMENT_TIMEOUT_S, SubmissionRouter
@@ -35,10 +38,13 @@ from maxwell.cluster.jobs.name_reservations import NAMES_PATH
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.cluster.jobs.vms.portability import is_plain_vm
 from maxwell.cluster.node_api_models import NODES
-from maxwell.config.batches import split_member_name
+from maxwell.config.batches import member_name, split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
+from maxwell.daemon.http.job_logs import LogQuery
+from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
+from maxwell.daemon.http.routes import ROUTES
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.task_logs import task_attempt_logs
 from maxwell.daemon.http.validation import read_funding, read_json_body
@@ -247,7 +253,18 @@ class LocalHandlers(Handlers):
         return json_response(self._for_client(found))
 
     def _for_client(self, process: api.Process) -> api.Process:
-        return replace(process, node=self.name)
+        return replace(self._with_result_notes(process), node=self.name)
+
+    def _with_result_notes(self, process: api.Process) -> api.Process:
+        """Warns if a job waits for its copies, or a finished batch's directory is out of reach."""
+        notes = [*filter(None, [self._member.results.waits.get(process.name)])]
+        for row in self._member.jobs.values() if process.batch and process.outcome else ():
+            is_kept = row.batch == process.name and row.folder != row.sent and has_kept_result(row)
+            if is_kept and (row.awaits_space or not self._locator.is_up(row.directory_node)):
+                where = f"its directory is on node {row.directory_node}, which is down or full"
+                notes = [f"{where}; {download_advice(process.name)}"]
+                break
+        return replace(process, warnings=(*process.warnings, *notes)) if notes else process
 
     def _remember_bid(self, operation: object, process: api.Process) -> None:
         """Stores a VM's new bid in its job's row, so that the bid survives a move."""
@@ -275,7 +292,9 @@ class ClusterHandlers(LocalHandlers):
             member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
         )
         self.funding: Final = JobFunding(member, engine)
+        self._results = ResultReader(member, self._locator)
         self.peer_routes: Final = [
+            self._results.peer_route,
             self._lister.peer_route,
             Route(f"{NAMES_PATH}{{name}}", self._serve_name),
         ]
@@ -325,12 +344,14 @@ class ClusterHandlers(LocalHandlers):
         return json_response(self._member.pinned.is_used(request.path_params["name"]))
 
     def _for_client(self, process: api.Process) -> api.Process:
-        return self._with_job_details(process, self.name)
+        return self._with_job_details(self._with_result_notes(process), self.name)
 
     async def process(self, request: Request) -> Response:
         """Returns the status of a process on any node."""
         row = await self._locator.remote_job(request)
         if row is None:
+            if kept := await self._pruned_job(request):
+                return json_response(self._lister.status_of(kept))
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
             return json_response(self._lister.status_of(row))
@@ -341,10 +362,32 @@ class ClusterHandlers(LocalHandlers):
             self._with_job_details(_process_decoder.decode(bytes(response.body)), row.node)
         )
 
+    async def _pruned_job(self, request: Request) -> JobRow | None:
+        """Returns a deleted row from its job's result, unless a later process has the name."""
+        name, locator = request.path_params["name"], self._locator
+        if name in self._member.jobs or self._member.pinned.is_live(name):
+            return None
+        other = await locator.local_process(name)
+        if (other and other.batch) or not (found := await self._results.find(Wanted(name))):
+            return None
+        row, other = found[1].row, await locator.peer_process(name) or other
+        return None if other and other.submitted_at > process_of(row, None).submitted_at else row
+
+    async def directory(self, request: Request) -> Response:
+        """Streams a kept result from any node, or else a local VM's uploaded directory."""
+        query = Query(next(r for r in ROUTES if r.name == "directory"), request.query_params)
+        if not (result_id := query.string("result")):
+            return await super().directory(request)
+        wanted = Wanted.by_id(request.path_params["name"], result_id)
+        chunks = await self._results.open(wanted, {"archive": str(query.number("attempt") or 1)})
+        return ClosingStreamingResponse(chunks, api.TAR_TYPE, lambda: None)
+
     async def wait(self, request: Request) -> Response:
         """Waits for a process on any node to exit without restarting, and returns its status."""
         row = await self._locator.job(request)
         if row is None:
+            if kept := await self._pruned_job(request):
+                return json_response(self._lister.status_of(kept))
             wait = partial(self._locator.route_to_owner, request, super().wait)
             return await wait_through_takeover(self._member, request.path_params["name"], wait)
 
@@ -399,7 +442,14 @@ class ClusterHandlers(LocalHandlers):
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's output, which is empty if it has not started."""
-        row = await self._locator.job(request)
+        name, query = request.path_params["name"], LogQuery(request.query_params)
+        wanted = Wanted(member_name(name, query.task), pid=query.pid)
+        if result_id := request.query_params.get("result"):
+            wanted = Wanted.by_id(name, result_id)
+        if result_id or (query.task and await self._results.find(wanted)):
+            chunks = await self._results.open(wanted, request.query_params)
+            return ClosingStreamingResponse(chunks, query.media_type, lambda: None)
+        row = await self._locator.job(request) or await self._pruned_job(request)
         if row is None:
             return await self._locator.route_to_owner(request, super().logs)
         logs = ClusterLogs(self._member, self._locator, row, request.query_params, self._open_logs)

@@ -1,8 +1,8 @@
-"""Reads the logs of a cluster job's attempts from the nodes that ran them."""
+"""Reads the logs of a cluster job's attempts from the nodes that ran or keep them."""
 
 from __future__ import annotations
 
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from maxwell.api.log_files import FrameDecoder, frame
 from maxwell.api.models import API
+from maxwell.cluster.core.job_status import exit_record_of
+from maxwell.cluster.http.results import ResultReader, Wanted
 from maxwell.daemon.http.job_logs import Attempt, LogQuery, stream_logs
 from maxwell.daemon.http.responses import ClosingStreamingResponse
 from maxwell.errors import MaxwellError, NodeError
@@ -37,14 +39,15 @@ class ClusterLogs:
         parameters: Mapping[str, str],
         open_local: Callable[[str, LogQuery], Awaitable[LocalLogs]],
     ) -> None:
+        self._results = ResultReader(member, locator)
         self._member, self._locator, self._row = member, locator, row
         self._query = LogQuery(parameters)
         self._forwarded = {k: v for k, v in parameters.items() if k in ("follow", "text", "stream")}
         self._open_local = open_local
-        self._opened: dict[Attempt, AsyncIterator[bytes]] = {}
+        self._opened: dict[Attempt, AsyncGenerator[bytes]] = {}
 
     async def response(self) -> Response:
-        """Returns the response. A request for a single attempt fails if its node is down."""
+        """Returns the response. A request for a single attempt fails if no node has its log."""
         query, row = self._query, self._row
         first_pids = {attempt.pid: run[0].pid for run in _runs(row) for attempt in run}
         query.pid = first_pids.get(query.pid, query.pid)
@@ -52,11 +55,7 @@ class ClusterLogs:
         has_moved = row.vm is not None and bool(row.vm.suspended)
         follows_restarts = query.follow and row.restart != "never" and row.state != "ended"
         if not has_moved and (query.previous or query.pid or not (query.all or follows_restarts)):
-            self._opened = {
-                attempt: await self._open_remote(attempt, query.start)
-                for attempt in attempts
-                if attempt.node != self._member.name
-            }
+            self._opened = {attempt: await self._open(attempt, query.start) for attempt in attempts}
         chunks = stream_logs(self, query, attempts)
         return ClosingStreamingResponse(chunks, query.media_type, lambda: None)
 
@@ -112,10 +111,7 @@ class ClusterLogs:
 
     async def _read_one(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
         try:
-            if attempt.node == self._member.name:
-                chunks = self._read_local(attempt, start)
-            else:
-                chunks = self._read_remote(attempt, start)
+            chunks = self._opened.pop(attempt, None) or await self._open(attempt, start)
             async with aclosing(chunks):
                 async for chunk in chunks:
                     yield chunk
@@ -143,24 +139,42 @@ class ClusterLogs:
         await self._member.wait_until(has_changed, job=before.name)
         return self._row is not before
 
+    async def _open(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
+        """Prefers the kept log of an exited attempt, since its node may have deleted its own."""
+        row, ended = self._row, exit_record_of(self._row.ending)
+        wanted = Wanted(row.name, row.id, pid=attempt.pid, node=attempt.node)
+        if ended and ended.result_id and attempt == (row.node, row.pid):
+            wanted = Wanted.by_id(row.name, ended.result_id)
+        if row.state == "ended" or attempt in row.previous:
+            with suppress(MaxwellError):
+                kept = await self._results.open(wanted, self._forwarded | {"from": str(start)})
+                return self._whole_frames(kept, start, may_break=False)
+        if attempt.node == self._member.name:
+            return self._read_local(attempt, start)
+        chunks = self._locator.stream_while_up(
+            attempt.node, await self._open_remote(attempt, start)
+        )
+        return self._whole_frames(chunks, start, may_break=self._query.follow)
+
     async def _read_local(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
         with closing(await self._open_local(self._row.name, self._query)) as logs:
             async with aclosing(logs.read(attempt, start)) as chunks:
                 async for chunk in chunks:
                     yield chunk
 
-    async def _read_remote(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
-        chunks = self._opened.pop(attempt, None) or await self._open_remote(attempt, start)
+    async def _whole_frames(
+        self, chunks: AsyncIterator[bytes], start: int, *, may_break: bool
+    ) -> AsyncGenerator[bytes]:
         # A partial frame from a failed node would corrupt the next attempt's output.
         frames = None if self._query.format.as_text or start else FrameDecoder()
         try:
-            async for chunk in self._locator.stream_while_up(attempt.node, chunks):
+            async for chunk in chunks:
                 if frames is None:
                     yield chunk
                 elif complete := b"".join(frame(*part) for part in frames.feed(chunk)):
                     yield complete
         except NodeError:
-            if not self._query.follow:  # For a follower, the attempt has ended with its node.
+            if not may_break:  # For a follower, the attempt has ended with its node.
                 raise
 
     async def _open_remote(self, attempt: Attempt, start: int) -> AsyncIterator[bytes]:

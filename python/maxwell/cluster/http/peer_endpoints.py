@@ -26,15 +26,12 @@ from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from starlette.requests import Request
 
     from maxwell.cluster.http.fund import JobFunding
     from maxwell.cluster.http.kill import JobKiller
     from maxwell.cluster.http.nodes import NodeHandlers
     from maxwell.cluster.member import Member
-    from maxwell.daemon.storage.uploads import UploadStore
 
 _FILE_TYPE: Final = "application/octet-stream"
 
@@ -48,9 +45,8 @@ class PeerHandlers:
         killer: JobKiller,
         funding: JobFunding,
         nodes: NodeHandlers,
-        uploads: UploadStore,
     ) -> None:
-        self._member, self._uploads = member, uploads
+        self._member = member
         self._killer, self._funding, self._nodes = killer, funding, nodes
 
     @property
@@ -142,15 +138,16 @@ class PeerHandlers:
 
     async def size(self, request: Request) -> Response:
         """Returns the size of a stored file in bytes."""
-        size = await asyncio.to_thread(self._uploads.find, request.path_params["digest"])
+        digest, files = request.path_params["digest"], self._member.files
+        size = await asyncio.to_thread(lambda: files.store_with(digest).find(digest))
         if size is None:
             raise _missing()
         return Response(str(size))
 
     async def file(self, request: Request) -> Response:
         """Streams a stored file by digest."""
-        digest = request.path_params["digest"]
-        path: Path = await asyncio.to_thread(self._uploads.link_as, digest, "")
+        digest, files = request.path_params["digest"], self._member.files
+        path = await asyncio.to_thread(lambda: files.store_with(digest).link_as(digest, ""))
         return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
 
     async def get(self, request: Request) -> Response:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.jobs.error_boundary import log
+from maxwell.cluster.jobs.kept_results import STORE_FULL
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import BatchRoom, GetBatchRoom
@@ -79,6 +80,7 @@ class EngineMonitor:
         reconciler.health.on_report(node.problem, self._member.now_ms(), can_commit=info.can_commit)
         reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)
         before, problem = reconciler.metrics, reconciler.health.problem
+        problem = problem or (STORE_FULL if self._member.results.store.is_full else "")
         reconciler.metrics = replace(self._with_metrics(before, info), problem=problem)
         if (node.cells, node.usable_gpus, problem) != (before.cells, before.gpus, before.problem):
             reconciler.request_heartbeat()

@@ -70,10 +70,13 @@ class FileReplicas:
 
     async def copy_to(self, node: str, digests: list[str]) -> None:
         """Waits until a peer has stored files; raises `MaxwellError` if it fails or goes down."""
+        if node != self._member.name and digests:
+            await self.send(node, ReplicationRequest(digests, self._member.name))
+
+    async def send(self, node: str, request: ReplicationRequest) -> None:
+        """Like `copy_to`, for any request."""
         member = self._member
-        if node == member.name or not digests:
-            return
-        transfer = asyncio.create_task(self._transfer(node, digests))
+        transfer = asyncio.create_task(self._transfer(node, request))
         try:
             while member.relay.is_connected and member.reconciler.nodes[node].is_up:
                 await asyncio.wait([transfer], timeout=_POLL_S)
@@ -85,8 +88,7 @@ class FileReplicas:
             transfer.cancel()
         raise NodeError(f"node {node} is not responding", code=UNREACHABLE)
 
-    async def _transfer(self, node: str, digests: list[str]) -> None:
-        request = ReplicationRequest(digests, self._member.name)
+    async def _transfer(self, node: str, request: ReplicationRequest) -> None:
         for remaining in reversed(range(_TIMEOUTS_MAX)):
             try:
                 return await request.send(self._member.relay, node)

@@ -12,8 +12,10 @@ from msgspec.structs import replace
 from nats.errors import Error as NatsError
 
 from maxwell.client.upload_selection import BLOCK_BYTES
+from maxwell.cluster.core.job_status import has_kept_result
 from maxwell.cluster.jobs.error_boundary import encodable, log, log_errors
 from maxwell.cluster.jobs.file_replicas import FileReplicas
+from maxwell.cluster.jobs.kept_results import RESULTS_SCHEMA
 from maxwell.cluster.jobs.peer_files import (
     FILES_PATH,
     IMAGES_PATH,
@@ -64,6 +66,11 @@ class JobFiles:
         """Returns an instance that downloads to another store."""
         return JobFiles(self._member, uploads)
 
+    def store_with(self, digest: str) -> UploadStore:
+        """Returns the local store that has a file, if any does. Blocks on disk I/O."""
+        results = self._member.results.store
+        return self._uploads if results.find(digest) is None else results
+
     def sources_of(self, row: JobRow) -> list[str]:
         """Returns the nodes that are likely to have a job's files, the likeliest first."""
         reconciler = self._member.reconciler
@@ -104,6 +111,8 @@ class JobFiles:
     async def serve(self, request: ReplicationRequest) -> None:
         """Carries out a peer's request; raises like `fetch`."""
         await self.fetch(request.digests, [request.source], is_exhaustive=not request.source)
+        if request.result is not None:
+            await self._member.results.accept(request.result, request.source)
         for digest in request.undelivered:
             await asyncio.to_thread(self._member.directories.keep_undelivered, digest)
         for digest in request.delivered:
@@ -112,8 +121,10 @@ class JobFiles:
     async def replicate(self, row: JobRow) -> JobRow:
         """Copies the files of a new job or batch to a peer, so that it survives this node.
 
-        Returns the row, with a warning if no peer has stored them.
+        Returns the row, with a warning if no peer has stored them. Raises MX2022 if the cluster
+        has no room for further results.
         """
+        self._member.results.check_room()
         try:
             await self._replicate(row, digests_of(row))
         except MaxwellError as error:
@@ -197,7 +208,8 @@ class JobFiles:
             digests = self._pinned[row.id, row.folder]
             if row.state == "ended":
                 is_waiting = row.folder != row.sent and not self._is_up(row.directory_node)
-                digests = [row.folder] if is_waiting else []
+                is_covered = row.schema >= RESULTS_SCHEMA and has_kept_result(row)
+                digests = [row.folder] if is_waiting and not is_covered else []
             due = [d for d in digests if d not in failed and not self.replicas.node_of(d)]
             if not (due and self.is_responsible(row)):
                 continue
@@ -226,12 +238,19 @@ class JobFiles:
     async def _fetch(self, digest: str, sources: Sequence[str], is_exhaustive: bool) -> None:
         reconciler = self._member.reconciler
         try:
-            if await asyncio.to_thread(self._uploads.find, digest) is None:
+            if not await asyncio.to_thread(self._find_locally, digest):
                 others = reconciler.nodes if is_exhaustive else ()
                 await self._fetch_from_peers(digest, (*sources, *reconciler.group, *others))
             await asyncio.to_thread(self._uploads.pin, [digest])
         finally:
             del self._downloads[digest]
+
+    def _find_locally(self, digest: str) -> bool:
+        """Returns whether this store has a file, which it may copy from the node's other one."""
+        if self._uploads.find(digest) is None:
+            (source := self._member.files.store_with(digest)).discard_if_corrupt(digest)
+            self._uploads.copy_from(source, [digest])
+        return self._uploads.find(digest) is not None
 
     async def _fetch_from_peers(self, digest: str, peers: Iterable[str]) -> None:
         unreachable: list[str] = []

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.env_encryption import EnvEncryption
     from maxwell.cluster.jobs.file_transfer import JobFiles
+    from maxwell.cluster.jobs.kept_results import KeptResults
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
     from maxwell.cluster.jobs.rewards import ClusterRewards
@@ -64,6 +65,9 @@ class MemberContext(Protocol):
 
     @property
     def files(self) -> JobFiles: ...
+
+    @property
+    def results(self) -> KeptResults: ...
 
     @property
     def directories(self) -> JobDirectories: ...

@@ -7,14 +7,28 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api.models import Submission
+from maxwell.cluster.core.state_schema import JobRow
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.transport.relay import Relay
 
 UNREACHABLE: Final = "MX2031"
 FILES_PATH: Final = "/v1/cluster/files/"
 IMAGES_PATH: Final = "/v1/cluster/images/"
+
+
+class Result(msgspec.Struct, frozen=True):
+    """What an attempt has left. Nodes store it as JSON, so fields may only be added."""
+
+    row: JobRow
+    """The job's abridged row as of the exit. `folder` is empty if no file was changed."""
+    stored_s: float
+    logs: dict[str, tuple[str, bytes]]
+    """The digest, or else the content, of the output (under `""`) and of the call log."""
+
+    @property
+    def digests(self) -> list[str]:
+        return [*filter(None, (self.row.folder, *(digest for digest, _ in self.logs.values())))]
 
 
 class ReplicationRequest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -27,7 +41,9 @@ class ReplicationRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     delivered: list[str] = []
     """Archives of results to delete."""
     undelivered: list[str] = []
-    """Archives of results to keep for the operator, because they will not be delivered."""
+    """Archives to keep for the operator, which have no `Result` and will not be delivered."""
+    result: Result | None = None
+    """A result to keep until it expires."""
 
     async def send(self, relay: Relay, node: str) -> None:
         """Returns once `node` has carried out the request; raises like `Relay.request`."""

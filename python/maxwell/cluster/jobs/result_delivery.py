@@ -6,6 +6,7 @@ import asyncio
 import tempfile
 from collections import defaultdict
 from contextlib import suppress
+from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -14,17 +15,32 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
-from maxwell.cluster.core.job_status import result_nodes, with_missing_results
+from maxwell.cluster.core.job_status import (
+    download_advice,
+    exit_record_of,
+    has_kept_result,
+    result_nodes,
+    with_missing_results,
+    without_results,
+)
 from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
+from maxwell.cluster.jobs.kept_results import RESULTS_SCHEMA
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
-from maxwell.cluster.jobs.workdir_transfer import RETAIN_DAYS, Delivery, undelivered_path
+from maxwell.cluster.jobs.workdir_transfer import (
+    RETAIN_DAYS,
+    Delivery,
+    directory_name,
+    undelivered_path,
+)
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import is_enabled
 from maxwell.daemon.storage.uploads import UPLOADS_DIR, InsufficientStorage, UploadStore
 from maxwell.errors import MaxwellError
+from maxwell.records.task_results import RESULT_DAYS
 
 if TYPE_CHECKING:
+    from maxwell.api.models import Process
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow, VmCheckpoint
     from maxwell.cluster.jobs.member_interface import MemberContext
@@ -44,6 +60,8 @@ class SavedResults(NamedTuple):
     """Adds them to the job's row, if the cluster accepts the attempt's exit."""
     error: str = ""
     """Why some are missing."""
+    id: str = ""
+    """`Process.result_id`; empty unless the kept result is complete."""
 
 
 def _process(row: JobRow) -> dict[str, object]:
@@ -61,10 +79,12 @@ class ResultDelivery:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def save(
-        self, row: JobRow, directory: str, checkpoint: VmCheckpoint | None
+        self, row: JobRow, process: Process, checkpoint: VmCheckpoint | None
     ) -> SavedResults:
-        """Archives an attempt's directory, and copies it to a second node and to a VM's target."""
-        member = self._member
+        """Archives an attempt's directory, and keeps it and the logs on two nodes."""
+        member, directory = self._member, directory_name(row.name, row.fence)
+        if not row.folder:
+            return SavedResults(id=(await member.results.keep(row, process, ""))[0])
         baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
         if not member.directories.may_be_damaged(directory):
             saved = await asyncio.to_thread(
@@ -74,8 +94,17 @@ class ResultDelivery:
             saved = await asyncio.to_thread(member.directories.set_aside, directory)
         else:
             return SavedResults()  # The VM repeats all of its changes when it resumes.
-        copies, warnings = [member.name], list(saved.warnings)
-        if saved.digest not in ("", row.sent):
+        error = saved.error or ("" if row.vm is None else row.vm.results_error)
+        archive = "" if saved.digest == row.sent else saved.digest
+        if error or checkpoint:
+            await member.results.keep(row, without_results(process, error), "")
+            result_id, holders = "", []
+        else:
+            result_id, holders = await member.results.keep(row, process, archive)
+        copies, warnings = [member.name, *holders], list(saved.warnings)
+        if archive and result_id and row.schema >= RESULTS_SCHEMA:
+            await asyncio.to_thread(member.directories.delete_results, archive)
+        elif archive:  # A VM's next node or an older node needs it among its uploads.
             warnings += await self._replicate(row, saved.digest)
             copies.append(member.files.replicas.node_of(saved.digest))
             for node in () if checkpoint is None else checkpoint.holders:
@@ -83,7 +112,6 @@ class ResultDelivery:
                     await member.files.replicas.copy_to(node, [saved.digest])
                     copies.append(node)
         add_warnings = member.files.report(row, warnings)
-        error = saved.error or ("" if row.vm is None else row.vm.results_error)
 
         def record(row: JobRow) -> JobRow:
             if row.vm is not None and saved.warnings:
@@ -95,7 +123,7 @@ class ResultDelivery:
                 row = replace(row, folder=saved.digest, copies=nodes)
             return add_warnings(row)
 
-        return SavedResults(record, error)
+        return SavedResults(record, error, result_id)
 
     async def _replicate(self, row: JobRow, digest: str) -> list[str]:
         """Copies an archive to a peer, waiting out a lost connection. Returns warnings."""
@@ -131,7 +159,8 @@ class ResultDelivery:
                     continue
                 if row.directory_node != member.name:
                     if self._must_close(row):
-                        await self._abandon(row, f"node {row.directory_node} was removed")
+                        reason = f"node {row.directory_node} was removed"
+                        await self._abandon(row, reason, is_excused=has_kept_result(row))
                 elif not (row.awaits_space and member.reconciler.health.has_storage_problem):
                     await self._write_back(row)
 
@@ -154,7 +183,7 @@ class ResultDelivery:
             if error.code == UNREACHABLE and await self._may_arrive(row):
                 self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS
             else:
-                await self._abandon(row, error.message)
+                await self._abandon(row, error.message, is_excused=self._has_expired(row))
             return
         if delivery.error and await self._defer_if_full(row):
             return
@@ -204,15 +233,26 @@ class ResultDelivery:
                 return True
         return False
 
-    async def _abandon(self, row: JobRow, reason: str) -> None:
+    def _has_expired(self, row: JobRow) -> bool:
+        if not ((ended := exit_record_of(row.ending)) and ended.result_id):
+            return False
+        age = self._member.clock.utc_now() - datetime.fromisoformat(ended.submitted_at)
+        return age >= timedelta(days=RESULT_DAYS, milliseconds=ended.age_ms)
+
+    async def _abandon(self, row: JobRow, reason: str, *, is_excused: bool) -> None:
+        """Gives up writing results back, which fails the job unless it `is_excused`."""
         if row.folder == row.sent:
             self._finish(row, Delivery([]))
         else:
             error = f"results not written back: {reason}"
-            self._finish(row, Delivery([error, *await self._keep(row)], error))
+            self._finish(
+                row, Delivery([error, *await self._keep(row)], "" if is_excused else error)
+            )
 
     async def _keep(self, row: JobRow) -> list[str]:
         """Asks a node that has a job's results to keep them; returns a warning that says where."""
+        if has_kept_result(row):
+            return [download_advice(row.name)]
         for name in result_nodes(row):
             node = self._member.reconciler.nodes.get(name)
             if node is not None and node.is_up and node.schema_max >= QUEUE_SCHEMA:

@@ -289,6 +289,7 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter("all", "Start with the earlier attempts, at most 16"),
             Parameter("pid", "Return only the attempt with this process ID", "integer"),
             Parameter("task", "With `pid`, read the log of this task of a batch", "integer"),
+            Parameter("result", "In a cluster, return the log with this `result_id`", "string"),
             Parameter("from", "Offset in the first attempt's output, in bytes", "integer"),
             Parameter("text", "Return plain text instead of frames"),
             Parameter(
@@ -345,9 +346,11 @@ ROUTES: Final[Sequence[Route]] = (
         "GET",
         f"{_PROCESS_PATH}/directory",
         "Download a tar archive of the files that a VM created or changed in its uploaded "
-        "directory",
+        "directory, or of the changed files and the logs that a cluster keeps of a job",
         ContentTypes((api.TAR_TYPE, "application/json")),
         parameters=(
+            Parameter("result", "The `result_id` of a cluster job or a task's attempt", "string"),
+            Parameter("attempt", "The number in the names of its logs; 1 by default", "integer"),
             Parameter(
                 "manifest",
                 "Return the file type, size, modification time and mode of each uploaded path",

@@ -43,13 +43,15 @@ async def task_attempt_logs(request: Request, missing: MaxwellError) -> Response
         task = msgspec.json.decode(await read(f"{batch}/tasks", f"task={index}"), type=Task)
         if task.result.outcome == "active" and query.attempt == task.result.next_attempt:
             owner, wanted = name, {"follow": int(query.follow)}
+        elif result_id := _selected_result(query, task):
+            owner, wanted = name, {"result": result_id}
         elif pid := _selected_pid(query, task, job):
             wanted = {"task": index, "pid": pid}
     if wanted is None:
         raise missing
     kept = {k: v for k, v in request.query_params.items() if k in ("from", "text", "stream")}
     parts = internal_get(request.scope, f"{API}/processes/{owner}/logs", urlencode(kept | wanted))
-    first = b"" if owner == name else await anext(parts, b"")  # Raises if the log is gone.
+    first = b"" if "follow" in wanted else await anext(parts, b"")  # Raises if the log is gone.
 
     async def chunks() -> AsyncGenerator[bytes]:
         async with aclosing(parts):
@@ -58,6 +60,13 @@ async def task_attempt_logs(request: Request, missing: MaxwellError) -> Response
                 yield part
 
     return ClosingStreamingResponse(chunks(), query.media_type, lambda: None)
+
+
+def _selected_result(query: LogQuery, task: Task) -> str:
+    """Returns the `result_id` of the attempt that a query selects, if a cluster keeps it."""
+    latest = task.result.next_attempt - (task.result.outcome != "active")
+    number = latest - 1 if query.previous else query.attempt
+    return next((one.result_id for one in task.result.history if one.number == number), "")
 
 
 def _selected_pid(query: LogQuery, task: Task, job: Process) -> int:

@@ -97,6 +97,7 @@ def task_result(
         verdict="solved" if result.outcome == "succeeded" else failure,
         reason=result.reason,
         pid=exited.pid if exited else 0,
+        result_id=(exited and exited.result_id) or "",
         node=(exited and exited.node) or "",
         calls=result.calls - before.calls,
         cost_microusd=result.cost_microusd - before.cost_microusd,

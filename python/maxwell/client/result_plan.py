@@ -1,0 +1,72 @@
+"""Lists the results that a cluster keeps of a job or batch, and reports the missing ones."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+from maxwell.client.requests import directory_path
+from maxwell.errors import ConfigError, NodeError
+from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import Task
+
+
+class ResultPlan:
+    """Plans a download. Raises `ConfigError` (MX1009) if there is nothing to download.
+
+    Attributes:
+        is_kept: whether the results are the cluster's, and not those of an uploaded directory.
+        archives: job names and URL paths. A task's latest attempt is first, to get the file names.
+        missing: why results are missing, by job name.
+    """
+
+    def __init__(self, status: Process, tasks: list[Task]) -> None:
+        self.missing: dict[str, str] = {}
+        attempts = [(status.name, 1, status.result_id or "")]
+        for task in tasks:
+            history = task.result.history[::-1]
+            attempts += [(task.name, one.number, one.result_id) for one in history]
+            if not (history and history[0].result_id) or task.result.outcome == "active":
+                self.missing[task.name] = "no result was stored"
+        self.is_kept = any(result_id for _, _, result_id in attempts)
+        self.archives = [
+            (name, f"{directory_path(name)}?{urlencode({'result': result_id, 'attempt': number})}")
+            for name, number, result_id in attempts
+            if result_id not in ("", EMPTY_RESULT)
+        ]
+        if not (self.is_kept or status.directory_id):
+            raise ConfigError(
+                f"{status.name!r} has no uploaded directory and no stored results to download",
+                code="MX1009",
+                hint="only a remote node's VMs and a cluster's portable jobs that ran to their "
+                "exit have them; other jobs write their files in place",
+            )
+
+    @contextmanager
+    def collecting_errors(self, job: str) -> Generator[None]:
+        """Lets a download continue after a result that the cluster cannot provide."""
+        try:
+            yield
+        except NodeError as error:
+            is_gone = error.code == "MX2032"
+            self.missing[job] = "expired, or on no node that is up" if is_gone else error.message
+
+    def check(self) -> None:
+        """Raises `NodeError` (MX2032), naming each job, if results are missing."""
+        jobs: dict[str, list[str]] = {}
+        for job, reason in self.missing.items():
+            jobs.setdefault(reason, []).append(job)
+        if jobs:
+            groups = (f"{', '.join(names)} ({reason})" for reason, names in jobs.items())
+            raise NodeError(
+                f"results are missing for {'; '.join(groups)}",
+                code="MX2032",
+                hint=f"results are kept for {RESULT_DAYS} days; if `maxwell node ls` shows a node "
+                "as down, start it and download again",
+            )

@@ -1,0 +1,181 @@
+"""Keeps the files and logs of each attempt on two nodes.
+
+Each of the two remembers the other, and makes a new copy when that one goes down. This needs
+neither the job's row nor its home node, both of which a result outlives.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api.abridged_text import BRIEF_BYTES_MAX
+from maxwell.api.call_log import CALLS_STREAM
+from maxwell.api.log_files import log_path
+from maxwell.api.state_dir import LOGS_DIR
+from maxwell.cluster.core.job_status import encode_exit_record, listed_row
+from maxwell.cluster.jobs.error_boundary import as_job_error, log
+from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest, Result
+from maxwell.cluster.jobs.result_store import ResultStore
+from maxwell.daemon.storage.uploads import InsufficientStorage
+from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.api.models import Process
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.cluster.jobs.member_interface import MemberContext
+
+RESULTS_SCHEMA: Final = 7
+"""The first schema whose nodes keep results."""
+STORE_FULL: Final = "its store of results is full"
+POLL_INTERVAL_S: Final = 1.0
+REPAIR_RETRY_MS: Final = 10_000
+EXPIRY_INTERVAL_MS: Final = 3_600_000
+_WAITING: Final = "it has exited, and waits until two nodes have stored its results"
+
+
+class KeptResults:
+    """Stores, replicates and expires results."""
+
+    def __init__(self, member: MemberContext, state: Path) -> None:
+        self._member = member
+        self._logs = state / LOGS_DIR
+        self.store: Final = ResultStore(state, member.clock)
+        self.store.remove_partial()
+        self.files: Final = member.files.with_store(self.store)
+        self.waits: Final[dict[str, str]] = {}
+        """Why exited jobs cannot end yet, by name."""
+        self._checked: set[str] | None = None
+        """The IDs of the peers that were up when every result last had a second copy."""
+
+    def peers(self) -> list[NodeRow]:
+        """Returns the other nodes that are up and keep results, in the ring's order."""
+        name, nodes = self._member.name, self._member.reconciler.nodes.values()
+        able = (n for n in nodes if n.is_up and n.schema_max >= RESULTS_SCHEMA and n.name != name)
+        return sorted(able, key=lambda node: (node.name < name, node.name))
+
+    def check_room(self) -> None:
+        """Refuses new work with MX2022 if full stores leave no two nodes for its results."""
+        nodes = [self._member.reconciler.metrics, *self.peers()]
+        full = sorted(node.name for node in nodes if node.problem == STORE_FULL)
+        if full and len(nodes) - len(full) < 2:
+            raise InsufficientStorage(
+                f"the store of results is full on node {' and node '.join(full)}",
+                hint=f"free disk space or add a node; results expire after {RESULT_DAYS} days",
+            )
+
+    async def keep(self, row: JobRow, process: Process, archive: str) -> tuple[str, list[str]]:
+        """Stores an attempt's logs and archive, and returns its `result_id` and their nodes.
+
+        A successful attempt waits for both copies, unless no peer is up or its job is killed.
+        One without files does not wait for space, because logs never hold up a job on a full disk.
+        """
+        member, result, nodes = self._member, None, list[str]()
+        paths = {kind: log_path(self._logs / kind, process.pid) for kind in ("", CALLS_STREAM)}
+        paths = {kind: path for kind, path in paths.items() if path.exists()}
+        if not (paths or archive):
+            return EMPTY_RESULT, []
+        process = replace(process, result_id=f"{row.id}.{row.fence}")
+        while True:
+            try:
+                result = result or await self._store(row, process, archive, paths)
+                nodes = [member.name]
+                nodes += await self._copy(result, row.directory_node if archive else "")
+                break
+            except (MaxwellError, OSError) as error:
+                is_success = process.outcome == "finished" and not process.exit_code
+                must_wait = archive or getattr(error, "code", "") == UNREACHABLE
+                if not (is_success and must_wait and self._is_awaited(row)):
+                    break
+                if row.name not in self.waits:
+                    self.waits[row.name] = f"{_WAITING}: {as_job_error(error).message}"
+                    log(f"job {row.name}: {self.waits[row.name]}")
+                await asyncio.sleep(POLL_INTERVAL_S)
+        self.waits.pop(row.name, None)
+        if len(nodes) < 2:
+            self._checked = None
+        return process.result_id if nodes else "", nodes
+
+    def _is_awaited(self, row: JobRow) -> bool:
+        now = self._member.reconciler.jobs.get(row.name, row)
+        is_same = (now.id, now.fence, now.kill_reason) == (row.id, row.fence, None)
+        return is_same and now.state in ("reserved", "running")
+
+    async def _store(
+        self, row: JobRow, process: Process, archive: str, paths: dict[str, Path]
+    ) -> Result:
+        await self.files.fetch(filter(None, [archive]))
+        logs: dict[str, tuple[str, bytes]] = {}
+        for kind, path in paths.items():
+            with suppress(FileNotFoundError):  # The engine has deleted it for lack of space.
+                logs[kind] = await asyncio.to_thread(self.store.add_log, path)
+        row = replace(row, state="ended", pid=process.pid, ending=encode_exit_record(process))
+        row = listed_row(replace(row, folder=archive, folder_at=""), BRIEF_BYTES_MAX)
+        result = Result(row, self._member.clock.utc_now().timestamp(), logs)
+        await asyncio.to_thread(self.store.put, result, "")
+        return result
+
+    async def _copy(self, result: Result, preferred: str = "") -> list[str]:
+        """Copies a result to one peer, which it returns, if any is up. Raises the last error."""
+        member, failure = self._member, None
+        if not (member.relay.is_connected and member.reconciler.has_lease(member.now_ms())):
+            raise NodeError("the cluster is unreachable", code=UNREACHABLE)
+        request = ReplicationRequest([], member.name, result=result)
+        for node in sorted(self.peers(), key=lambda n: (bool(n.problem), n.name != preferred)):
+            try:
+                await member.files.replicas.send(node.name, request)
+            except MaxwellError as error:
+                failure = error
+            else:
+                await asyncio.to_thread(self.store.set_peer, result, node.id)
+                self._note_peer(node.id)
+                return [node.name]
+        if failure is not None:
+            raise failure
+        return []
+
+    async def accept(self, result: Result, source: str) -> None:
+        """Stores a copy of a peer's result; raises like `JobFiles.fetch`."""
+        node = self._member.reconciler.nodes.get(source)
+        await self.files.fetch(result.digests, [source], is_exhaustive=False)
+        await asyncio.to_thread(self.store.put, result, peer := node.id if node else "")
+        self._note_peer(peer)
+
+    def _note_peer(self, peer: str) -> None:
+        if peer not in (self._checked or ()):  # It has gone down during the transfer.
+            self._checked = None
+
+    async def run(self) -> None:
+        """Replaces lost copies and deletes expired ones, until cancelled."""
+        member, expiry_ms, repair_ms = self._member, 0, 0
+        while True:
+            with suppress(MaxwellError):  # The disk is full.
+                if member.now_ms() >= expiry_ms:
+                    expiry_ms = member.now_ms() + EXPIRY_INTERVAL_MS
+                    await asyncio.to_thread(self.store.expire)
+            up = {node.id for node in self.peers()}
+            if up != self._checked and member.now_ms() >= repair_ms:
+                self._checked, is_repaired = up, False
+                with suppress(MaxwellError):
+                    lost = await asyncio.to_thread(self.store.peers) - up
+                    is_repaired = all([await self._repair(peer) for peer in sorted(lost)])
+                if not is_repaired:
+                    self._checked, repair_ms = None, member.now_ms() + REPAIR_RETRY_MS
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _repair(self, lost: str) -> bool:
+        """Copies the results that a lost peer had, and returns whether all have a copy again."""
+        after, is_repaired = 0, True
+        while page := await asyncio.to_thread(self.store.shared_with, lost, after):
+            if all(node.problem or node.id == lost for node in self.peers()):
+                return False  # What space is left is for running jobs.
+            copies = await asyncio.gather(*map(self._copy, page.values()), return_exceptions=True)
+            is_repaired &= all(nodes and isinstance(nodes, list) for nodes in copies)
+            after = max(page)
+        return is_repaired
