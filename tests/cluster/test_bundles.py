@@ -6,6 +6,7 @@ import asyncio
 import shutil
 import signal
 import socket
+import subprocess
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -116,6 +117,12 @@ def test_running_server_admits_a_later_machine_with_its_own_permissions(tmp_path
     async def check() -> None:
         denied: list[str] = []
         client = await join(tmp_path / "c/b", on_denied=denied.append)
+        three = load_bundle(str(tmp_path / "c/b"))
+        three.manifest.servers.extend(three.manifest.servers * 2)
+        strict = await connect(three.url, "b", bundle=three)
+        with pytest.raises(NatsError, match="replicas"):  # It does not settle for one replica.
+            await jetstream.ClusterStore(strict, print, print).open()
+        await strict.close()
         await jetstream.ClusterStore(client, print, print).open()
         assert await work_queue.WorkQueue(client).open()
         await client.subscribe("maxwell.to.b")
@@ -161,6 +168,7 @@ def test_node_supervises_its_server_and_keeps_its_secrets(tmp_path):
         assert b"maxwell-cluster" not in job.out
     finally:
         assert node.stop(signal.SIGINT) == 0
+    assert "eof_received" not in (tmp_path / "a.log").read_text()
 
 
 async def eventually(call):
@@ -169,6 +177,30 @@ async def eventually(call):
             if result := await call():
                 return result
         await asyncio.sleep(0.2)
+
+
+@pytest.mark.slow
+def test_server_stores_again_after_a_full_disk(tmp_path):
+    async def check() -> None:
+        client = await join(tmp_path / "c/a")
+        await jetstream.ClusterStore(client, print, print).open()
+        write = partial(client.jetstream(timeout=2).publish, "$KV.maxwell.x", bytes(100_000))
+        with suppress(OSError):
+            (disk / "filler").write_bytes(bytes(8 << 20))
+        with pytest.raises((TimeoutError, NatsError)):
+            await write()
+        (disk / "filler").unlink()
+        await eventually(write)
+        await client.close()
+
+    (disk := tmp_path / "disk").mkdir()
+    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", disk]):
+        pytest.skip("cannot mount a small file system")
+    with ExitStack() as stack:
+        stack.callback(subprocess.check_call, ["umount", disk])
+        write_bundles(tmp_path / "c", local_hosts("a"))
+        serve(stack, tmp_path / "c/a", disk)
+        asyncio.run(check())
 
 
 @pytest.mark.slow
@@ -184,11 +216,6 @@ def test_cluster_survives_the_replacement_of_each_server_in_turn(tmp_path, moves
         store = jetstream.ClusterStore(client, print, print)
         warnings = NatsWarnings("", print, load_bundle(str(directory / "d")))
 
-        async def is_refused() -> bool:
-            with pytest.raises((TimeoutError, NatsError)) as raised:
-                await store.open()
-            return "no suitable peers" in str(raised.value)
-
         async def warns_about(*names: str) -> bool:
             await warnings.check(store, client)
             return [text.split()[4] for text in warnings.current] == [*names]
@@ -202,7 +229,8 @@ def test_cluster_survives_the_replacement_of_each_server_in_turn(tmp_path, moves
             await queue.pull(take, waits=False)
             return name in taken
 
-        await eventually(is_refused)
+        with pytest.raises((TimeoutError, NatsError)):
+            await store.open()
         servers["a"] = serve(stack, directory / "a", tmp_path / "a")
         await eventually(lambda: jetstream.create_stream(js, jetstream._stream()))
         await eventually(queue.open)

@@ -31,7 +31,8 @@ _HOST: Final = re.compile(
 )
 _SETTINGS: Final = """\
 # `maxwell up` adds the server's name, addresses, routes and store directory.
-jetstream { sync_interval: always }
+# The default `max_file_store` would depend on how full the disk is when the server starts.
+jetstream { sync_interval: always, max_file_store: 1TB }
 tls { cert_file: "server.pem", key_file: "server.pem" }
 """
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from nats.aio.client import Client
 from nats.errors import Error as NatsError
@@ -82,3 +82,6 @@ class ReconnectingClient(Client):
             if self._transport is not None:
                 self._transport.close()  # The base class leaks a socket for each failed attempt.
             raise
+        # The base class does not tell asyncio about TLS, which then warns on every disconnection.
+        protocol = cast("Any", self._transport)._io_writer._protocol
+        protocol._over_ssl = self._transport_encrypted

@@ -17,13 +17,14 @@ from maxwell.util.ip_classification import is_loopback
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from nats.js.api import StreamConfig
+    from nats.js.api import ClusterInfo, StreamConfig
 
     from maxwell.cluster.transport.bundle import Bundle
     from maxwell.cluster.transport.connection import Client
     from maxwell.errors import MaxwellError
 
 _TRIES_BEFORE_WARNING: Final = 4
+_SILENCE_NS: Final = 3_000_000_000
 _LAG_MAX: Final = 100
 """A healthy replica can be a few writes behind."""
 _UNKNOWN_SYNC: Final = (
@@ -48,6 +49,7 @@ class NatsWarnings:
         self._is_local = bool(bundle) or all(map(is_loopback, hosts))
         self._servers = bundle.manifest.servers if bundle and bundle.is_replicated else []
         self.outage = ""
+        self._is_caught_up: dict[str, bool] = {}
         self._log = log
         self._is_joining = True
         self._logged: set[str] = set()
@@ -102,12 +104,25 @@ class NatsWarnings:
                     "the job queue has fewer replicas than the cluster state; run `nats stream "
                     f"edit {work_queue.STREAM} --replicas {info.config.num_replicas}`"
                 )
-        warnings += (
-            f"the NATS server of {peer.name} is down or catching up; do not stop another one"
-            for peer in (self._servers and info.cluster.replicas) or ()
-            if peer.offline or (peer.lag or 0) > _LAG_MAX
-        )
+        if self._servers:
+            queue = await js.stream_info(work_queue.STREAM)
+            consumer = await js.consumer_info(work_queue.STREAM, work_queue.CONSUMER)
+            warnings += self._lagging([info.cluster, queue.cluster, consumer.cluster])
         self._report(warnings)
+
+    def _lagging(self, groups: list[ClusterInfo]) -> Iterator[str]:
+        """Names the servers that could not stand in for another in each of these Raft groups."""
+        for name in (server.name for server in self._servers):
+            lag_max = _LAG_MAX if self._is_caught_up.get(name) else 0
+            healthy = sum(group.leader == name for group in groups) + sum(
+                0 < (peer.active or 0) < _SILENCE_NS and (peer.current or (peer.lag or 0) < lag_max)
+                for group in groups
+                for peer in group.replicas or ()
+                if peer.name == name != group.leader and not peer.offline
+            )
+            self._is_caught_up[name] = healthy == len(groups)
+            if not self._is_caught_up[name]:
+                yield f"the NATS server of {name} is down or catching up; do not stop another one"
 
     def _report(self, warnings: list[str]) -> None:
         self.current = warnings
