@@ -41,6 +41,31 @@ def run_jobs(node: SyncNode, count: int) -> None:
         node.submit(HELLO, funds="10 mJ").wait()
 
 
+def measure_carrying(node: SyncNode, pids: list[int], folder: Path, *, is_smoke: bool) -> None:
+    """Compares tasks in a carried directory of 2,700 files with those in an empty one."""
+    files, count = (20, 1) if is_smoke else (2_700, 90)
+    cost_ms: dict[str, float] = {}
+    for name, size, pause_s in (("empty", 0, 0), ("large", files, 0), ("at_once", files, 2)):
+        (directory := folder / name).mkdir()
+        for index in range(size):
+            (directory / f"lib/{index // 10}").mkdir(parents=True, exist_ok=True)
+            (directory / f"lib/{index // 10}/{index}.py").write_text(f"# {index}\n" * 1_100)
+        command = ["sh", "-c", f"sleep {0 if is_smoke else pause_s}; date > $MAXWELL_INDEX.txt"]
+        before = cpu_s(pids)
+        assert node.submit(command, carry=True, cwd=directory, count=count).wait().exit_code == 0
+        cost_ms[name] = 1_000 * (cpu_s(pids) - before) / count
+    emit(
+        "cluster_carried_task",
+        cost_ms["large"],
+        "ms",
+        what="CPU time per task in a carried directory of 2,700 files, total of all nodes",
+        times_peer=2.0,
+        peer="empty directory",
+        peer_value=cost_ms["empty"],
+        more={"overlapping_tasks_ms": round(cost_ms["at_once"], 2)},
+    )
+
+
 def await_joined(node: SyncNode) -> None:
     """Waits until the node sees all cluster members as up."""
     end = time.monotonic() + JOIN_S
@@ -77,6 +102,7 @@ def main() -> None:
                 run_jobs(node, jobs)
                 for part in counted:
                     used[part] += cpu_s(parts[part]) - before[part]
+        measure_carrying(joined[0], parts["joined"], folder, is_smoke=options.smoke)
     cost_ms = {part: 1_000 * seconds / (blocks * jobs) for part, seconds in used.items()}
     emit(
         "cluster_submission",

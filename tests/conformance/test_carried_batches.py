@@ -1,14 +1,19 @@
 """The batch guide's recipes need only `--carry`, on a node that lacks the submitted directory."""
 
+import json
 import os
+import sys
 import venv
 from pathlib import Path
 
 import pytest
 
 from conformance.deployment import cli, deploy
+from conformance.steps import one_cent_call
+from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
 from maxwell.errors import ConfigError
+from support.provider import serving
 
 pytestmark = pytest.mark.extended
 TASKS = [{"id": "a"}, {"id": "b"}]
@@ -79,3 +84,24 @@ def test_excluded_workdir_is_rejected(home):
 def test_pinned_batch_says_how_to_spread_it(cluster, tmp_path):
     done = cli("submit", "--node", cluster.home.state, "--count=2", "--", "true", cwd=tmp_path)
     assert "only on node home; to use every node, add --carry" in done.err
+
+
+def test_a_remote_judges_calls_count_with_its_jobs(cluster, home):
+    Path("agent.py").write_text(AGENT)
+    command = [sys.executable, "-IS", "agent.py", "{id}"]
+    terms = {"judge": " ".join(command), "total_spend_max": "1USD", "restart": "lost"}
+    with serving() as provider:
+        env = provider.environ("openai") | {"CALL": json.dumps(one_cent_call()[-1]), "V": ""}
+        batch = home.submit(command, tasks=TASKS, carry=True, env=env, **terms)
+        assert batch.wait().exit_code == 0
+    cost = sum(task.result.cost_microusd for task in batch.tasks())
+    assert cost == provider.invoice.total_microusd == 40_000
+    assert "0.0400 USD" in cluster.home.request("report")
+
+
+def test_only_conflicting_results_fail_a_task(home):
+    same = "mkdir __pycache__; echo $0 > __pycache__/m.pyc; echo x > same"
+    for text, failed in ((same, 0), ("echo $0 >> shared", 1)):
+        ended = home.submit(["sh", "-c", text, "{id}"], tasks=TASKS, carry=True).wait()
+        assert (ended.exit_code, ended.batch.failed) == (failed, failed)
+    assert sorted(path.read_text() for path in Path().glob("shared*")) == ["a\n", "b\n"]

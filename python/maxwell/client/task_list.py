@@ -89,6 +89,8 @@ def read_task_list(
         _folder_warnings(folder, template, tasks),
     ):
         on_warning(warning)
+    if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
+        on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
     return replace(tasks, variables=names)
 
 

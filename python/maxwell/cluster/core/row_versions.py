@@ -30,7 +30,7 @@ _OVERHEAD_BYTES: Final = 1_024
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason", "batch", "memory_bytes", "is_urgent", "is_paced", "avoided",
+    "reason", "batch", "memory_bytes", "is_urgent", "is_paced", "is_task", "avoided",
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",

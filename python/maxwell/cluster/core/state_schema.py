@@ -302,6 +302,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
+    is_task: bool = False
+    """Whether its batch has a task list, so that conflicting results fail it. Also droppable."""
     has_daily_limit: bool = False
     """Whether its account has a daily limit, so that its models need a price."""
     kill_reason: str | None = None

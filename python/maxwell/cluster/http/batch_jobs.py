@@ -124,6 +124,7 @@ class BatchJob:
             name=self.name,
             id=self.id,
             batch=self.batch.state.name,
+            is_task=self.batch.tasks is not None,
             grants=(share,),
             avoided=self.batch.state.avoided_nodes,
             has_daily_limit=self.batch.state.has_daily_limit,

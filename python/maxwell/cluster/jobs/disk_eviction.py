@@ -28,6 +28,8 @@ async def evict_jobs(member: MemberContext, state: Path) -> None:
     reconciler = member.reconciler
     while True:
         await asyncio.sleep(INTERVAL_S)
+        if (trees := member.directories.trees).spares:
+            await asyncio.to_thread(trees.trim, is_disk_full=reconciler.health.has_storage_problem)
         if not reconciler.health.has_storage_problem:
             continue
         rows = [

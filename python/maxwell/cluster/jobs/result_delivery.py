@@ -204,6 +204,7 @@ class ResultDelivery:
             row.vm,
             patterns=requested_patterns(_process(row)),
             is_confined=is_enabled(_process(row), "confine"),
+            is_task=row.is_task,
         )
         with suppress(InsufficientStorage):
             await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)

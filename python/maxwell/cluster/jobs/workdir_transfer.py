@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.relocation import portable_environment
+from maxwell.cluster.jobs.tree_pool import TreePool
 from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
@@ -21,6 +22,7 @@ from maxwell.file_trees.archive.changes import ChangeFilter, deleted_paths
 from maxwell.file_trees.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.file_trees.archive.directory_walk import open_directory, remove_tree, walk
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules
+from maxwell.file_trees.archive.index import LARGE_BYTES, members_of
 from maxwell.file_trees.archive.largest_entry import exclusion_hint
 from maxwell.file_trees.archive.skipped_paths import SkippedPaths
 from maxwell.file_trees.write_back.archive_reader import (
@@ -35,6 +37,7 @@ from maxwell.file_trees.write_back.report import (
     NOT_COPIED,
     NOT_WRITTEN,
     PROTECTED,
+    RENAMED,
     Report,
 )
 from maxwell.records.run_directory import file_name
@@ -55,6 +58,7 @@ RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""
 FREE_BYTES_MIN: Final = 64 << 20
 """With less free disk space, undelivered results are deleted so that the node keeps working."""
+_OWN_DIRECTORY: Final = "'runs/{id}/{attempt}'"
 
 
 class PackedDirectory(NamedTuple):
@@ -98,6 +102,7 @@ class JobDirectories:
         self._root = root
         self._undelivered = root / "undelivered"
         self._uploads = uploads
+        self.trees: Final = TreePool(root / "spare", uploads.clock)
 
     def pack_for_vm(
         self,
@@ -154,10 +159,11 @@ class JobDirectories:
             ) from error
         return PackedDirectory(digest, skipped.warnings(NOT_COPIED))
 
-    def unpack(self, digest: str, name: str, baseline: str = "") -> Path:
+    def unpack(self, digest: str, name: str, baseline: str = "", *, reuses: bool = False) -> Path:
         """Creates a fresh working directory for one attempt of a job.
 
-        `baseline` is the submitted archive, which an archive of changes needs.
+        `baseline` is the submitted archive, which an archive of changes needs. With `reuses`, a
+        large directory passes from job to job.
 
         Raises:
             MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
@@ -167,7 +173,9 @@ class JobDirectories:
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
-            if digest == baseline or (deleted := deleted_paths(source)) is None:
+            if reuses and digest == baseline and source.stat().st_size >= LARGE_BYTES:
+                self.trees.take(source, directory)
+            elif digest == baseline or (deleted := deleted_paths(source)) is None:
                 extract_all(source, directory)
             else:
                 extract_merged(self._uploads.link_as(baseline, ""), source, deleted, directory)
@@ -186,15 +194,21 @@ class JobDirectories:
         """
         directory, changes = self._root / name, None
         rules, report = IgnoreRules(patterns), Report()
+        untouched = set[str]()
 
         def is_excluded(entry: TreeEntry) -> bool:
+            if entry.path in untouched:
+                return True
             if is_match := rules.is_excluded(entry):
                 report.add(NOT_WRITTEN, EXCLUDED, entry.path)
             return is_match
 
         with suppress(ConfigError, OSError, tarfile.TarError):  # A whole archive also serves.
             self._uploads.discard_if_corrupt(baseline)
-            changes = ChangeFilter(self._uploads.link_as(baseline, ""))
+            members = members_of(self._uploads.link_as(baseline, ""))
+            if tree := self.trees.in_use.get(directory):
+                untouched = members.keys() - tree.scan()
+            changes = ChangeFilter(members[path] for path in members.keys() - untouched)
         try:
             digest, skipped = self._archive(directory, is_excluded, changes=changes)
         except Exception as cause:
@@ -225,6 +239,7 @@ class JobDirectories:
 
     def remove(self, name: str) -> None:
         """Removes a working directory."""
+        self.trees.release(self._root / name)
         remove_tree(self._root / name)
         remove_tree(damage_mark(self._root / name))
 
@@ -238,6 +253,7 @@ class JobDirectories:
         *,
         patterns: tuple[str, ...] = (),
         is_confined: bool = False,
+        is_task: bool = False,
         store: UploadStore | None = None,
     ) -> Delivery:
         """Writes a job's changes to the directory it was submitted from.
@@ -250,6 +266,7 @@ class JobDirectories:
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.
             is_confined: protects git's settings and ignore files, as for a VM.
+            is_task: makes a conflict an error.
             store: has the archive of changes, if the node's own store had no room.
 
         Raises:
@@ -258,7 +275,7 @@ class JobDirectories:
         source = (store or self._uploads).link_as(digest, "results.tar")
         warnings, failed = list[str](), SkippedPaths()
         try:
-            submitted = self._uploads.link_as(baseline, "submitted.tar")
+            submitted = self._uploads.link_as(baseline, "")
             deleted = deleted_paths(source)
             if not os.path.lexists(directory):
                 if deleted is None and has_same_entries(source, submitted):
@@ -283,6 +300,8 @@ class JobDirectories:
                 failed=failed,
             )
             error = failed.failure("some results not written back", PROTECTED)
+            if is_task and not error and any(line.startswith(RENAMED) for line in reported):
+                error = f"{RENAMED}; use a directory for each, such as --workdir {_OWN_DIRECTORY}"
         except Exception as cause:
             error = f"results not written back: {as_job_error(cause).message}"
             reported, is_complete = [error], False

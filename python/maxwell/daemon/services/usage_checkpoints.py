@@ -139,7 +139,8 @@ class Checkpoints(UsageStore):
         self._replicas.pop(entry.number, None)
 
     def _replicate(self, entry: ProcessEntry, *, is_required: bool = False) -> None:
-        replica = self._replicas.setdefault(entry.number, _Replica())
+        first = bool(entry.judged_exit) << 31  # A judge's versions follow its job's.
+        replica = self._replicas.setdefault(entry.number, _Replica(first))
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
         usage = entry.prior.plus(entry.local_uj + self._unreported_uj(entry), entry.worst_case)

@@ -31,6 +31,7 @@ from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.errors import ConfigError
 from maxwell.file_trees.archive.directory_walk import remove_tree
+from maxwell.file_trees.archive.index import cached_by_file
 from maxwell.file_trees.directory_quota import Usage
 from maxwell.file_trees.tenant_space import tenant_limit, tenant_space
 from maxwell.util.clock import SYSTEM_CLOCK
@@ -67,6 +68,8 @@ NAMES_MAX: Final = 100
 _LINK_BYTES: Final = 512
 """Counted for each name in a grant's directory of links."""
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
+
+_stored_digest: Final = cached_by_file(digest_and_size)
 
 
 class UploadError(ConfigError):
@@ -341,7 +344,7 @@ class UploadStore:
         """Deletes a stored file whose content no longer matches its SHA-256."""
         if (
             self.find(digest) is not None
-            and digest_and_size(self.directory / digest / _DATA)[0] != digest
+            and _stored_digest(self.directory / digest / _DATA)[0] != digest
         ):
             self.delete(digest)
 

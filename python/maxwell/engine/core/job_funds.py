@@ -167,6 +167,7 @@ class JobFunds:
         if reserved_uj is None:
             return credits
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.account_paid
+        reserved_uj -= self._entry.carried_uj if self._entry.judged_exit else 0
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
         return min(credits, max(0, left))
 

@@ -13,6 +13,7 @@ _JUDGED_CAUSES: Final = frozenset(
     {"exited", "signal", "timeout", "spend_max", "loop", "memory_max", "processes_max"}
 )
 """The job ended by itself or at a limit that leaves funds for a judge. Its work may be right."""
+_OUTSIDE_CAUSES: Final = {"kill_requested", "grant_ended", "node_lost", "reassigned", "migrated"}
 _SHELL_FAILURES: Final = {126: "a program is not executable", 127: "a program was not found"}
 _INTERRUPTIONS: Final = {129: "SIGHUP", 130: "SIGINT", 137: "SIGKILL", 143: "SIGTERM"}
 """A shell's codes for signals from outside. A crash of the code under test is a wrong answer."""
@@ -28,7 +29,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
             return ExitStatus("killed", "kill_requested", entry.kill_reason)
         entry.awaits_judge = True
         return status
-    if job is None or status.cause in {"kill_requested", "grant_ended"}:
+    if job is None or status.cause in _OUTSIDE_CAUSES:
         return status
     entry.limit_reached |= job.outcome == "bankrupt"
     if problem := _problem(status):

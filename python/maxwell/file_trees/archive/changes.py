@@ -15,17 +15,17 @@ from typing import IO, TYPE_CHECKING, Final
 from maxwell.file_trees.archive.directory_tarball import END_MARKER, file_mode
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
 _PREFIX: Final = "maxwell changes "
 
 
 class ChangeFilter:
-    """Selects the members that differ from those of the archive `baseline`."""
+    """Selects the members that differ from `baseline`, those of the first archive."""
 
-    def __init__(self, baseline: Path) -> None:
-        with tarfile.open(baseline, "r:") as archive:
-            self._unseen = {_path(m): _version(m) for m in archive if m.name != "."}
+    def __init__(self, baseline: Iterable[tarfile.TarInfo]) -> None:
+        self._unseen = {_path(member): _version(member) for member in baseline}
 
     def is_unchanged(self, member: tarfile.TarInfo) -> bool:
         """Must be called once for each entry of the directory."""

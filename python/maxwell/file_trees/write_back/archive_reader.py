@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.file_trees.archive.directory_tarball import file_mode
 from maxwell.file_trees.archive.directory_walk import open_directory, walk
+from maxwell.file_trees.archive.index import cached_by_file, members_of
 from maxwell.file_trees.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.file_trees.archive.untrusted import require_end_marker
 from maxwell.file_trees.write_back.baseline import Baseline, Fingerprint
@@ -104,13 +105,8 @@ def extract_changes(
         tarfile.TarError: an archive is invalid. Nothing has been written.
         ValueError: the manifest is invalid.
     """
-    if not isinstance(before, dict):
-        with tarfile.open(before, "r:") as archive:
-            before = _manifest(archive)
-    baseline = Baseline(
-        copied={os.fsencode(path): _fingerprint(entry) for path, entry in before.items()},
-        patterns=patterns,
-    )
+    before, copied = _with_versions(before) if isinstance(before, dict) else _read_versions(before)
+    baseline = Baseline(copied=copied, patterns=patterns)
     if not is_origin:
         baseline.absent = set(baseline.copied)
     writer = WriteBack(str(root), baseline, policy, Report(), protected)
@@ -131,6 +127,15 @@ def extract_changes(
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)
     return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
+
+
+def _with_versions(manifest: Manifest) -> tuple[Manifest, dict[bytes, Fingerprint]]:
+    return manifest, {os.fsencode(path): _fingerprint(entry) for path, entry in manifest.items()}
+
+
+@cached_by_file
+def _read_versions(source: Path) -> tuple[Manifest, dict[bytes, Fingerprint]]:
+    return _with_versions({path: _describe(m) for path, m in members_of(source).items()})
 
 
 def _is_extracted_from(manifest: Manifest, root: Path, path: str) -> bool:
@@ -220,7 +225,7 @@ def put_member(
         with content, closing(writer.stage_file(path)) as file:
             while chunk := content.read(CHUNK_BYTES):
                 file.write(memoryview(chunk))
-            writer.put_file(path, file, mode, _nanoseconds(member.mtime))
+            writer.put_file(path, file, mode, nanoseconds(member.mtime))
     else:
         raise OSError(errno.EINVAL, SPECIAL_FILE)
 
@@ -244,7 +249,7 @@ def _describe(member: tarfile.TarInfo) -> ManifestEntry:
 def _fingerprint(entry: ManifestEntry) -> Fingerprint:
     match entry:
         case (int(kind), int(size), int(mtime) | float(mtime), int(mode)):
-            return Fingerprint(kind | mode, size, _nanoseconds(mtime))
+            return Fingerprint(kind | mode, size, nanoseconds(mtime))
         case (int(kind), str(text)):
             target = os.fsencode(text)
             return Fingerprint(kind, len(target), 0, zlib.crc32(target))
@@ -254,7 +259,7 @@ def _fingerprint(entry: ManifestEntry) -> Fingerprint:
             raise ValueError("invalid list of uploaded files")
 
 
-def _nanoseconds(seconds: float) -> int:
+def nanoseconds(seconds: float) -> int:
     """Converts a time so that a file with it has the same `st_mtime` again."""
     whole, fraction = divmod(max(-(2**40), min(seconds, 2**40)), 1)
     return int(whole) * 10**9 + round(fraction * 1e9)

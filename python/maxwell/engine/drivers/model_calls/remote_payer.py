@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.gateway.engine.funds.call_approvals import Approvals
 from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import total
+from maxwell.records.model_bill import total, unpaid_credits
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -83,6 +83,11 @@ class RemotePayer:
         self._energy, self._dollars, self._limits = funds
         self._approvals = gateway.calls.approvals = Approvals(self.on_change)
         self._version = entry.number << 32  # A VM that outlives the daemon keeps its share.
+        job = entry.earlier_usage if entry.judged_exit else None  # Its judge continues its reports.
+        self._job_models = job.models if job else ()
+        self._job_credits = unpaid_credits(job.models, job.request_credits) if job else 0
+        self._version += bool(job) << 31
+        self._limits.reserve(total(self._job_models).cost_microusd)
         self._sent: CallReport | None = None
         self._is_changed = False
         self._due_ns: int | None = None
@@ -107,16 +112,16 @@ class RemotePayer:
 
     def _report(self) -> CallReport:
         self._version += 1
-        config, bill, energy = self._entry.config, total(self._entry.models), self._energy
+        config, energy = self._entry.config, self._energy
+        bill = total((*self._job_models, *self._entry.models))
+        credits = self._job_credits + energy.outside_spent
         held = Amount(energy.outside_purse - energy.outside_spent, self._dollars.reserved)
         asks = tuple(self._approvals.asked.values())
         return CallReport(
             share=config.home_share,
             version=self._version,
             batch=config.cluster_batch,
-            used=CallUsage(
-                bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, energy.outside_spent
-            ),
+            used=CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, credits),
             held=held + self._approvals.unused,
             in_flight=len(self._gateway.calls.in_flight) + len(self._approvals.answers),
             own_credits=energy.own_credits if asks else 0,
@@ -136,7 +141,8 @@ class RemotePayer:
         if answer is None:
             self._is_changed = False  # The retry has the changes.
             return
-        self._energy.set_ceiling(answer.ceiling_credits)
+        ceiling = answer.ceiling_credits
+        self._energy.set_ceiling(ceiling and max(0, ceiling - self._job_credits))
         self._limits.limits = answer.limits
         if answer.warning:
             self._warn(answer.warning)
