@@ -1,8 +1,6 @@
 """Results arrive, or the job says that they did not. Uses real nodes and a NATS server."""
 
 import os
-import re
-import tarfile
 from contextlib import closing
 
 import pytest
@@ -25,15 +23,8 @@ def work(tmp_path):
     return tmp_path / "work"
 
 
-def kept_names(node, status):
-    """Lists the archive that a job's warnings point to."""
-    (path,) = re.findall(rf"node {node.name} .*STATE/(\S+)", "\n".join(status.warnings))
-    with tarfile.open(node.state / path) as archive:
-        return archive.getnames()
-
-
 @pytest.mark.slow
-def test_results_that_do_not_fit_fail_the_batch_and_are_kept(tmp_path, work):
+def test_results_need_no_room_in_the_upload_quota(tmp_path, work):
     with cluster(tmp_path, "a", "b") as (a, b):
         filler = a.state / "uploads" / ("0" * 64) / "data"
         filler.parent.mkdir(parents=True)
@@ -42,13 +33,9 @@ def test_results_that_do_not_fit_fail_the_batch_and_are_kept(tmp_path, work):
         set_draining([a, b], "a", on=True)
         options = ["--node", a.state, "--workdir", work, "--name", "j", "--count", "2"]
         done = call("submit", "--wait", "--carry", *options, "--", "cp", "input", "out")
-        assert done.returncode
-        assert a.client.process("j").info().batch.failed == 2
-        for node in (a, b):
-            status = node.client.process("j-1").wait()
-            assert status.cause == node.client.process("j-1").info().cause == "results_missing"
-            assert "quota" in node.client.process("j-1").why()
-        assert kept_names(b, status) == ["./out", "."]
+        assert not done.returncode, done.stderr
+        a.client.process("j").download(tmp_path / "got")
+    assert (work / "out").read_bytes() == (tmp_path / "got/out").read_bytes() == bytes(1 << 20)
 
 
 @pytest.mark.slow
@@ -79,3 +66,35 @@ def test_journal_remembers_attempts_that_have_exited(tmp_path):
         with closing(AttemptJournal(tmp_path / "journal")) as journal:
             assert [journal.earlier_pid("id", fence) for fence in (1, 2, 3)] == [0, 7, None]
             assert journal.active == {"j": ("id", 2)}
+
+
+@pytest.mark.slow
+def test_survivor_downloads_every_attempt_and_overwrites_nothing(tmp_path, work):
+    got, second = tmp_path / "got", tmp_path / "second"
+    script = (
+        f"ls {second}; s=$?; mkdir -p out; echo $s > out/$MAXWELL_INDEX; seq 9000 >&2; "
+        "echo status $s; exit $s"
+    )
+    with cluster(tmp_path, "a", "b", "c") as (a, b, c):
+        options = ["--node", a.state, "--workdir", work, "--name", "j", "--count", "3"]
+        assert call("submit", "--wait", "--carry", *options, "--", "sh", "-c", script).returncode
+        second.mkdir()
+        assert not call("retry", "--wait", "--node", a.state, "j").returncode
+        a.stop()
+        (got / "out").mkdir(parents=True)
+        (got / "out/1").write_text("mine")
+        (got / "out/2").symlink_to(tmp_path / "outside")
+        listings = []
+        for node in (b, c):
+            done = call("wait", "--node", node.state, "j", "--download", got)
+            assert not done.returncode, done.stderr
+            assert "out/1.j-1" in str(done.stderr)
+            listings.append(sorted(got.rglob("*")))
+        for options, status in (([], 0), (["--previous"], 2), (["--attempt", "1"], 2)):
+            done = call("logs", "--node", c.state, "j-3", *options)
+            assert f"status {status}" in str(done.stdout), done.stderr
+    assert listings[0] == listings[1]
+    assert not (tmp_path / "outside").exists()
+    names = ("out/1", "out/1.j-1", "out/3", "out/3.j-3", "maxwell-logs/j-3.1.stdout")
+    assert [(got / n).read_text() for n in names] == ["mine", "0\n", "0\n", "2\n", "status 2\n"]
+    assert (got / "maxwell-logs/j-2.2.stderr").read_text().endswith("\n9000\n")
