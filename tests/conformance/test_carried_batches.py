@@ -42,14 +42,18 @@ def script(path: Path, text: str) -> Path:
 def test_attempts_have_directories_and_a_carried_judge(cluster, home, tmp_path, mode, request):
     if mode == "vm":
         request.getfixturevalue("vm_environment")
-    check = script(tmp_path / "check.sh", '#!/bin/sh\necho "$0" > judge; grep -qE "a1|b2" out')
+    judge = '#!/bin/sh\necho "$0" > judge; echo judged >&2; grep -qE "a1|b2" out'
+    check = script(tmp_path / "check.sh", judge)
     agent = 'echo "$0" > out' + ("" if mode == "plain" else "; echo true > ../../../check.sh")
     terms = {"cwd": "runs/{id}/{attempt}", "judge": str(check), "restart": "lost", "name": mode}
     terms |= {} if mode == "plain" else {mode: True}
     batch = home.submit(["sh", "-c", agent, "{id}{attempt}"], tasks=TASKS, carry=True, **terms)
     assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
     assert batch.retry().wait().exit_code == 0
+    batch.download("got")
+    assert Path(f"got/maxwell-logs/{mode}-2.1.stderr").read_text().endswith("judged\n")
     for attempt in ("a/1", "b/1", "b/2"):
+        assert Path("got/runs", attempt, "out").read_text().strip() == attempt.replace("/", "")
         assert Path("runs", attempt, "out").read_text().strip() == attempt.replace("/", "")
         assert Path("runs", attempt, "judge").read_text().startswith(str(cluster.worker.state))
 
