@@ -61,7 +61,8 @@ async def test_results_wait_on_two_nodes_for_the_submitted_directory(world, then
     await a.stop()
     for status in (await world.wait(batch), await world.wait(job := batch.member(3))):
         assert status.exit_code == 0
-        assert f"maxwell wait {status.name} --download DIR" in status.warnings[-1]
+        (advice,) = (text for text in status.warnings if "--download" in text)
+        assert f"maxwell wait {status.name} --download DIR" in advice
     c.destroy()
     if then == "returns":
         await join(a)

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.cluster.core.job_status import (
     awaited_node,
+    has_kept_result,
     is_delivering,
     process_of,
     with_cost,
@@ -33,6 +36,8 @@ CHECKS_PER_POLL: Final = 200
 
 def counted_status(member: Member, row: JobRow, is_up: Callable[[str], bool]) -> api.Process:
     """Returns what a batch counts for a job that has ended or whose node is down."""
+    if has_kept_result(row):  # The batch itself warns for as long as its directory is out of reach.
+        row = replace(row, folder_at="")
     status = with_delivery(process_of(row, member.clock), row, is_up)
     return with_cost(status if row.state == "ended" else with_node_down(status), row.previous_cost)
 

@@ -253,7 +253,7 @@ class ResultDelivery:
     async def _keep(self, row: JobRow) -> list[str]:
         """Asks a node that has a job's results to keep them; returns a warning that says where."""
         if has_kept_result(row):
-            return [download_advice(row.name)]
+            return [download_advice(row.batch or row.name)]
         for name in result_nodes(row):
             node = self._member.reconciler.nodes.get(name)
             if node is not None and node.is_up and node.schema_max >= QUEUE_SCHEMA:
