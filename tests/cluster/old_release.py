@@ -59,7 +59,8 @@ class Release:
 
 AAC8372 = Release("aac8372", "0.1.0", removed_dependencies=("biscuit-python==0.4.0",))
 R4F4F232 = Release("4f4f232", "0.2.0", build_scripts=("build_supervisor.py", "build_agent.py"))
-RELEASES = {release.commit: release for release in (AAC8372, R4F4F232)}
+R8F54533 = Release("8f54533", "0.3.0", build_scripts=R4F4F232.build_scripts)
+RELEASES = {release.commit: release for release in (AAC8372, R4F4F232, R8F54533)}
 
 
 def extract(release: Release) -> None:

@@ -14,11 +14,12 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
 from cluster.nodes import Member, placing_on, set_draining
-from cluster.old_release import AAC8372, R4F4F232
+from cluster.old_release import AAC8372, R4F4F232, R8F54533
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError, MaxwellError
+from maxwell.records.model_bill import total
 from maxwell.version import __version__
 from support.guests import REPOSITORY
 from support.program import await_true, maxwell
@@ -212,6 +213,38 @@ def test_older_node_is_named_when_it_cannot_enter_or_pause_a_job(tmp_path):
         with pytest.raises(MaxwellError) as raised:
             direct.exec("true")
         assert "older version" in raised.value.hint
+
+
+@needs(R8F54533)
+@pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
+def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, order):
+    """NATS keeps the permissions of the old release's guide throughout."""
+    with serving() as provider, ExitStack() as stack:
+        environ = provider.environ("openai")
+        deployment = Deployment(tmp_path, stack, R8F54533, DEFAULT_OPTIONS, environ)
+        nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
+        terms = {"parallel": 3, "total_spend_max": "1 USD"}
+        agents.submit(nodes["a"], "batch", "default", count=5 * 4, **terms)
+        agents.advance("batch", 4)
+        for name in order:
+            deployment.upgrade(name, lambda: agents.advance("batch", 4))
+        agents.advance("batch", 4)
+        agents.submit(nodes["a"], "later", "default", count=4, **terms)
+        agents.advance("later", 4)
+
+        for name, count in (("batch", 20), ("later", 4)):
+            status = nodes["b"].client.process(name).wait()
+            bill, once = total(status.models), Counter(range(1, count + 1))
+            assert status.batch.succeeded == count
+            assert (bill.cost_microusd, bill.unconfirmed_microusd) == (count * 10_000, 0)
+            assert agents.starts(name) == agents.calls(name) == once
+            assert len(list(agents.directory(name).glob("result-*"))) == count
+        for node in nodes.values():
+            agents.await_reported(node)
+        assert "Violation" not in (tmp_path / "nats/nats.log").read_text()
+    for node in nodes.values():
+        audit = maxwell("audit", str(node.state), cwd=tmp_path)
+        assert audit.code == 0, audit.err
 
 
 def suspend_vm(node, name, directory, **terms):

@@ -14,7 +14,7 @@ from maxwell.api.database_version import DATABASE_VERSION
 FINGERPRINTS = {
     2: "3d87447f013de642",
     3: "eac2f1cf242c8fa8",
-    4: "9bb5400d4f35c864",
+    4: "3e0ad6df245afea1",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

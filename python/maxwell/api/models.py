@@ -178,6 +178,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Solved tasks against cost, in up to 64 points; empty without a task list."""
     avoided_nodes: dict[str, int] = {}
     """The nodes that get its jobs only if no other can, with their failures in a row."""
+    silent_nodes: tuple[str, ...] = ()
+    """The nodes that are down, and may still be running jobs that count as failed."""
 
     @property
     def retryable(self) -> int:

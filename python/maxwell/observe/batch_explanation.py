@@ -121,6 +121,10 @@ def _retry_advice(batch: Process, first: str) -> str:
     progress = _progress(batch)
     failures = [words for words, _ in _failures(progress)]
     command = f"maxwell retry {shlex.quote(batch.name)}"
+    if batch.cause == "node_lost":
+        return f"start node {batch.node}; if it is gone, submit the batch again, with --carry"
+    for node in progress.silent_nodes:
+        first += f"start node {node} or remove it with `maxwell node rm {node}`, and then "
     if "loop" in progress.failures:
         indexes = progress.failed_indexes if len(failures) == 1 else ()
         job = shlex.quote(member_name(batch.name, indexes[0])) if indexes else "JOB"
@@ -130,10 +134,10 @@ def _retry_advice(batch: Process, first: str) -> str:
         first += (
             f"wait until 00:00 UTC or run `maxwell account limit {account} COST/day`, and then "
         )
-    elif "results_missing" in progress.failures:
+    elif "results_missing" in progress.failures and not progress.silent_nodes:
         first = (
             "start any node that is down to receive the results, or see `maxwell why JOB` for "
-            "where they are kept; to repeat the tasks instead, "
+            "where they are kept; to repeat the tasks instead, remove such nodes and "
         )
     else:
         command = retry_command(batch)

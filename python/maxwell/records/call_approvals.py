@@ -50,6 +50,7 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     asks: tuple[CallAsk, ...] = ()
     discarded_microusd: int = 0
     """The cost of the trials that were cut."""
+    job: str = ""
 
 
 class PayerLimit(msgspec.Struct, frozen=True):

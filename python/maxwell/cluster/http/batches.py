@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.state_schema import CHARGES_SCHEMA, JobRow
 from maxwell.cluster.http.batch_corrections import (
     BatchCorrections,
     counted_status,
@@ -106,6 +106,13 @@ class BatchSubmitter:
     async def submit(self, request: messages.Submit, template: JobRow) -> list[str]:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
+        schema = self._member.reconciler.membership.ring.schema
+        request = replace(request, has_charges=schema >= CHARGES_SCHEMA)
+        if template.folder_at:
+            exclude = msgspec.json.decode(template.work)["process"].get("exclude", [])
+            work = msgspec.json.encode({"process": {"exclude": exclude}}).decode()
+            carried = replace(template, id=f"{template.id}.retry", work=work, encrypted_env="")
+            request = replace(request, carried=msgspec.json.encode(carried).decode())
         try:
             return (await self._engine.request(request, messages.SubmitResult)).names
         finally:
@@ -114,9 +121,10 @@ class BatchSubmitter:
 
     async def await_corrections(self, name: str) -> None:
         """Waits for the final results that a node's return or removal is about to give a batch."""
+        billing, corrections = self._member.billing, self._corrections
         with suppress(TimeoutError):
             async with asyncio.timeout(CORRECTION_TIMEOUT_S):
-                while self._corrections.is_imminent(name):  # noqa: ASYNC110
+                while self._homes != billing.homes or corrections.is_imminent(name):  # noqa: ASYNC110
                     await asyncio.sleep(POLL_INTERVAL_S)
 
     async def confirm_kill(self, kill: messages.Kill) -> None:
@@ -209,6 +217,11 @@ class BatchSubmitter:
         busy = {b.state.number: self._busy_nodes(b) for b in {job.batch for job in exits}}
         response = await self._engine.request(replace(request, busy_nodes=busy), ClusterBatches)
         self._is_admitting = response.is_admitting
+        if response.carried is not None:
+            member.files.retry_inputs = {
+                name: msgspec.json.decode(row, type=JobRow)
+                for name, row in response.carried.items()
+            }
         for job in exits:
             self._forget(job)
         self._corrections.forget(corrections)

@@ -152,11 +152,11 @@ class HomeForwarder:
         name = str(process.get("name", ""))
         home = await self._home_of(name) if name else self._member.name
         carrier = self._member.reconciler.nodes.get(submission.carry_node)
-        if submission.carry_node and (carrier is None or carrier.is_removed):
-            # The directory is gone, so the client's own node carries what it has at that path.
-            submission = replace(submission, carry_node=self._member.name)
-        if (node := submission.carry_node or home) != self._member.name:
-            what = f"the directory of {name!r}" if submission.carry_node else repr(name)
+        node = carrier.name if carrier and self._locator.is_up(carrier.name) else home
+        if node == self._member.name and await self._handlers.router.lacks_directory(submission):
+            node = home  # It has a copy.
+        if node != self._member.name:
+            what = repr(name) if node == home else f"the directory of {name!r}"
             body = encode(_ForwardedSubmission(submission, None, submission.has_default_parallel))
             down = home_down_error(what, node)
             return self._proxy.to(node, grant=None, unreachable=down, body=body)

@@ -186,6 +186,22 @@ class SubmissionRouter:
             self._member.name, str(path), packed.digest, warnings, excluded, patterns
         )
 
+    async def lacks_directory(self, retry: api.Submission) -> bool:
+        """Returns whether a retry carries a directory that is not, or no longer, on this node."""
+        if not retry.carry_node or (path := carried_directory(retry)) is None:
+            return False
+        return retry.carry_node != self._member.name or not await asyncio.to_thread(path.is_dir)
+
+    async def _kept_directory(self, retry: api.Submission) -> CarriedDirectory | None:
+        """Returns a batch's directory as it was last sent, unless an earlier release sent it."""
+        files = self._member.files
+        if (row := files.retry_inputs.get(str((retry.process or {}).get("name")))) is None:
+            return None
+        await files.fetch([row.sent], files.sources_of(row))
+        excluded = row.vm.excluded if row.vm else ()
+        patterns = tuple(requested_patterns(msgspec.json.decode(row.work)["process"]))
+        return CarriedDirectory(row.directory_node, row.folder_at, row.sent, (), excluded, patterns)
+
     async def submit(
         self, submission: api.Submission, directory: CarriedDirectory | None = None
     ) -> list[str]:
@@ -193,6 +209,9 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
+        if directory is None and not REQUEST_GRANT.get() and await self.lacks_directory(submission):
+            directory = await self._kept_directory(submission)
+            submission = await with_image_digest(submission)
         if limit := await self._pinning_limit(submission):
             if directory is not None:
                 raise forwarded_command_error(limit, self._member.name)
@@ -457,7 +476,7 @@ class SubmissionRouter:
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
             if config.is_template and not is_resubmission:
-                await self._check_member_names(replace(config, name=name))
+                await self._check_member_names(replace(config, name=name), submission)
             try:
                 if await pinned.claim(name):
                     # Without an explicit name, the engine could choose one that is not claimed.
@@ -492,10 +511,12 @@ class SubmissionRouter:
                 hint="run `maxwell doctor` on a node to see which programs it lacks",
             )
 
-    async def _check_member_names(self, template: ProcessConfig) -> None:
+    async def _check_member_names(self, template: ProcessConfig, work: api.Submission) -> None:
         """Rejects a batch if an unfinished cluster job has a name that the batch would use."""
         for job in await self._lister.processes(ListProcesses(prefix=template.name), timeout_s=1):
-            if is_member_name(job.name, template):
+            row = self._member.jobs.get(job.name)
+            is_left_out = work.is_retry and row and row.batch == template.name
+            if is_member_name(job.name, template) and not is_left_out:
                 raise name_taken_error(job.name)
 
     async def _is_taken(self, name: str) -> bool:

@@ -61,6 +61,8 @@ class JobFiles:
         """The files that are protected from expiry, by their job's ID and current archive."""
         self.batch_templates: list[JobRow] = []
         """The templates of this node's batches, whose files queued jobs still need."""
+        self.retry_inputs: dict[str, JobRow] = {}
+        """The same for the directories of the batches that may be retried, by name."""
 
     def with_store(self, uploads: UploadStore) -> JobFiles:
         """Returns an instance that downloads to another store."""
@@ -173,7 +175,7 @@ class JobFiles:
             await asyncio.sleep(POLL_INTERVAL_S)
             unsettled = member.reconciler.unsettled.values()
             rows = [row for row in unsettled if row.state != "ended" or row.folder_at]
-            rows += self.batch_templates
+            rows += (*self.batch_templates, *self.retry_inputs.values())
             await self._pin(rows)
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):

@@ -22,6 +22,7 @@ from maxwell.daemon.storage.batch_state import batch_status
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.daemon.storage.task_store import ProvisionalResult
 from maxwell.grants.token import grant_of
+from maxwell.records.call_approvals import CallUsage
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import TaskResult
 
@@ -145,6 +146,13 @@ class LedgerImporter:
                 cursor = theirs.cursors[name]
                 adopted[name] = self._batches.adopt(replace(template, config=config), cursor, total)
         self._apply_tasks(home, theirs, adopted)
+        old, our, their = (_by_batch(s.charges, dict[str, CallUsage]) for s in (base, ours, theirs))
+        for name, local in adopted.items():
+            for index, charges in their[name].items():
+                # Only the home knows what its own processes have spent meanwhile.
+                known = our[name].get(index, {}).items() - old[name].get(index, {}).items()
+                own = {pid: used for pid, used in known if pid.isdecimal() and pid in charges}
+                self._batches.set_charges(local, index, charges | own)
 
     def _apply_tasks(self, home: str, theirs: Replica, local_names: dict[str, str]) -> None:
         """Stores the task lists and results of the batches that were just adopted."""

@@ -64,6 +64,8 @@ class Replica(msgspec.Struct):
     """Each `TaskResult`, by `task_key`."""
     provisional: dict[str, msgspec.Raw] = {}
     """Each `ProvisionalResult`, by `task_key`."""
+    charges: dict[str, msgspec.Raw] = {}
+    """Each task's `TaskStore.charges`, by `task_key`."""
     pinned: dict[str, Process] = {}
     issuers: dict[str, bool] = {}
     """The public keys that signed the grants."""

@@ -44,6 +44,7 @@ class TaskExporter:
                 home, last_index, provisional = exported
                 keys = [f"records/{name}", f"tasks/{name}"]
                 keys += (f"outcomes/{task_key(name, n)}" for n in range(1, last_index + 1))
+                keys += (f"charges/{task_key(name, n)}" for n in range(1, last_index + 1))
                 keys += (f"provisional/{task_key(name, n)}" for n in provisional)
                 rows[home] |= dict.fromkeys(keys, b"")
             if name in store.replicated:
@@ -55,11 +56,11 @@ class TaskExporter:
                 rows[self._exported[name][0]] |= self._result(name, index)
 
     def _batch(self, name: str, *, is_tracked: bool) -> Rows:
-        results, provisional = self._store.encoded_results(name)
+        results, provisional, charges = self._store.encoded_results(name)
         if is_tracked:
             self._exported[name] = (
                 self._store.replicated[name],
-                max(results, default=0),
+                max(results | charges, default=0),
                 set(provisional),
             )
         return (
@@ -67,6 +68,7 @@ class TaskExporter:
             | {f"tasks/{name}": self._store.encoded_rows(name)}
             | {f"outcomes/{task_key(name, n)}": value for n, value in results.items()}
             | {f"provisional/{task_key(name, n)}": value for n, value in provisional.items()}
+            | {f"charges/{task_key(name, n)}": value for n, value in charges.items()}
         )
 
     def _record(self, name: str) -> Rows:
@@ -78,7 +80,11 @@ class TaskExporter:
         home, last_index, indexes = self._exported[name]
         self._exported[name] = home, max(last_index, index), indexes
         key = task_key(name, index)
-        rows = {f"outcomes/{key}": encode(self._store.result(name, index))}
+        found = {
+            "outcomes": self._store.result(name, index),
+            "charges": self._store.charges(name, index),
+        }
+        rows = {f"{field}/{key}": encode(value) for field, value in found.items() if value}
         if (provisional := self._store.provisional(name, index)) is not None:
             indexes.add(index)
             rows[f"provisional/{key}"] = encode(provisional)

@@ -179,6 +179,8 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     """All of them if the request `is_full`, and otherwise those among its `exits`."""
     is_admitting: bool = False
     """Whether a further batch is compiling. The request that submitted it may be gone."""
+    carried: dict[str, str] | None = None
+    """`BatchRecord.carried` of each batch that may be retried; None if unchanged."""
 
 
 class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):

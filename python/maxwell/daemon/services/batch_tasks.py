@@ -59,6 +59,7 @@ class BatchTasks:
                 self._store.set_result(name, index, result)
         else:
             cursor.steps = tuple(StepTotals(StepResult(value=v)) for v in _values(template.config))
+            cursor.has_charges = request.has_charges
             self._store.forget(name)
             self._store.add_rows(name, request.task_rows)
         record = BatchRecord(
@@ -68,7 +69,9 @@ class BatchTasks:
             request.retry_submission,
             home=template.config.account.partition("@")[2],
             is_replicated=bool(template.cluster_job),
+            carried=request.carried,
         )
+        cursor.has_charges &= request.has_charges
         self._store.save(name, record)
         return replace(template, tasks=tasks), cursor
 
@@ -79,11 +82,18 @@ class BatchTasks:
         cursor, waiting = ended.for_retry(), dict[int, TaskResult]()
         if cursor.steps:
             for index, result in self._unsolved(name, ended):
-                if result.next_step < len(cursor.steps):
+                if result.next_step < len(cursor.steps) and not self.is_left_out(name, index):
                     waiting[index] = replace(result, outcome="queued")
                 else:
                     cursor.add_failure(index, None, result)
             cursor.last_index, cursor.skipped, cursor.requeued = ended.last_index, 0, len(waiting)
+        elif cursor.provisional:
+            for batch, index, one in self._store.all_provisional():
+                if batch == name and self._store.provisional(name, index):
+                    cursor.add_failure(
+                        index, one.counted, self._store.result(name, index) or _QUEUED
+                    )
+                    cursor.skipped += 1
         return cursor, waiting
 
     def _unsolved(self, name: str, cursor: BatchCursor) -> Iterator[tuple[int, TaskResult]]:
@@ -167,6 +177,17 @@ class BatchTasks:
     def has_succeeded(self, batch: str, index: int) -> bool:
         return (self._store.result(batch, index) or _QUEUED).outcome == "succeeded"
 
+    def is_left_out(self, batch: str, index: int) -> bool:
+        """Returns whether a task has succeeded, or may yet turn out to have."""
+        return self.has_succeeded(batch, index) or bool(self._store.provisional(batch, index))
+
+    def carried(self) -> dict[str, str]:
+        """Returns `ClusterBatches.carried`."""
+        records = ((name, self._store.record(name)) for name in self._store.replicated)
+        return {
+            name: one.carried for name, one in records if one and one.submission and one.carried
+        }
+
     def add_bits(self, template: BatchTemplate, index: int, bits_q32: int) -> None:
         """Credits a task with an attempt's bits. Unlike costs, a job's status does not sum them."""
         if bits_q32 and self._own_record(template):
@@ -236,11 +257,12 @@ class BatchTasks:
         record = self._record(batch)
         if record.cursor is None:
             raise _missing(batch)
-        if record.cursor.provisional:
+        if batch.batch and record.cursor.provisional >= batch.batch.retryable:
             count = format_count(record.cursor.provisional, "task")
+            why = record.cursor.silent and record.cursor.describe_silent(batch.name)
             raise NodeError(
-                f"cannot retry {batch.name!r} until the outcome of {count} is known, which needs a "
-                "node that was down",
+                f"cannot retry {batch.name!r} until the outcome of {count} is known: "
+                + (why or "a node is down"),
                 code="MX2031",
                 hint="start the nodes that `maxwell node ls` shows as down, or remove them with "
                 "`maxwell node rm`",
@@ -313,7 +335,8 @@ def _current(result: TaskResult, index: int, cursor: BatchCursor) -> TaskResult:
     """Replaces the outcome of a task that is active, or has not been tried again yet."""
     if index in cursor.active:
         return replace(result, outcome="active", cause="", reason="", exit_code=None)
-    if result.outcome == "succeeded" or (index <= cursor.last_index and result.outcome != "queued"):
+    is_counted = index <= cursor.last_index or index in cursor.silent
+    if result.outcome == "succeeded" or (is_counted and result.outcome != "queued"):
         return result
     if (cancellation := cursor.cancellation) is None:
         return replace(result, outcome="queued", cause="", reason="", exit_code=None)
@@ -326,7 +349,7 @@ def _missing(batch: Process) -> NodeError:
         return NodeError(
             f"the tasks of {batch.name!r} are on node {batch.node}, which is down",
             code="MX2031",
-            hint="start that node; the batch then continues",
+            hint="start that node; if it is gone, submit the batch again, with --carry",
         )
     return NodeError(
         f"this node does not have the results of each task of {batch.name!r}",

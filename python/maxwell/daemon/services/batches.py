@@ -32,6 +32,7 @@ from maxwell.daemon.services.batch_quotas import evicted_batches, unreplicated_b
 from maxwell.daemon.services.batch_tasks import BatchTasks
 from maxwell.daemon.services.batch_total_raise import raised_job, raised_template
 from maxwell.daemon.services.job_limits import check_raise
+from maxwell.daemon.services.task_charges import apply_charges
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.daemon.storage.node_tallies import avoided_nodes, count_job, may_be_to_blame
 from maxwell.daemon.storage.task_outcomes import BLOCKERS, blocker_of, is_early, tests_its_node
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.call_approvals import CallUsage
     from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock
 
@@ -400,6 +402,8 @@ class BatchManager:
                 self._unsynced[batch.number] = batch
             self._persistent.batch_cursors[batch.number] = batch.cursor
         else:
+            if not batch.cursor.unstarted(batch.config.count):  # No correction may queue a task.
+                batch.cursor.last_index, batch.cursor.skipped = batch.config.count, 0
             spent = self._totals.spent_microusd(batch.config.name)
             self.tasks.close(batch.template, batch.cursor, spent)
             self._finish(batch, batch.status(self._clock))
@@ -555,7 +559,7 @@ class BatchManager:
             self._save(batch)
             return batch.newest_index
         cursor.last_index += 1
-        while cursor.skipped and self.tasks.has_succeeded(batch.config.name, cursor.last_index):
+        while cursor.skipped and self.tasks.is_left_out(batch.config.name, cursor.last_index):
             cursor.last_index, cursor.skipped = cursor.last_index + 1, cursor.skipped - 1
         cursor.active.add(cursor.last_index)
         self._save(batch)
@@ -699,6 +703,7 @@ class BatchManager:
         result = self.tasks.end_job(batch.template, index, exited, problem, blames_node=blames_node)
         cursor, in_row = batch.cursor, batch.cursor.failures_in_row
         cursor.finish(index, exited, result)
+        apply_charges(self._persistent.tasks, batch.config.name, cursor, index)
         if batch.template.tasks is not None:
             cursor.add_curve_point(result.history[-1].step)
         if batch.queues is not None:
@@ -752,7 +757,32 @@ class BatchManager:
             self._may_take(batch)
         changes = [state for b in list(self._unsynced.values()) if (state := self._report(b))]
         ended, self._ended = self._ended, set()
-        return batch_messages.ClusterBatches(changes, ended, provisional, is_admitting)
+        carried = self.tasks.carried() if ended or request.is_full else None
+        return batch_messages.ClusterBatches(changes, ended, provisional, is_admitting, carried)
+
+    def charge(self, name: str, job: str, attempt: str, used: CallUsage) -> None:
+        """Records what the account has paid so far for one attempt of a batch's job."""
+        index, store = split_member_name(job)[1], self._persistent.tasks
+        charges, cursor = store.charges(name, index), self._progress(name)
+        is_open = (cursor and index in cursor.active) or store.provisional(name, index)
+        if (is_open or attempt in charges) and charges.get(attempt) != used:
+            self.set_charges(name, index, charges | {attempt: used})
+
+    def set_charges(self, name: str, index: int, charges: dict[str, CallUsage]) -> None:
+        """Replaces a task's charges, and corrects its cost even if its batch has finished."""
+        store, status = self._persistent.tasks, self.finished.get(name)
+        store.set_charges(name, index, charges)
+        if batch := self._batches.get(name):
+            if apply_charges(store, name, batch.cursor, index):
+                self._save(batch)
+            return
+        record = store.record(name)
+        if status and record and record.cursor and apply_charges(store, name, record.cursor, index):
+            store.save(name, record)
+            steps = tuple(step.result for step in record.cursor.steps)
+            progress = status.batch and replace(status.batch, steps=steps)
+            status = replace(status, models=record.cursor.models, batch=progress)
+            self.finished[name] = self._persistent.batch_results[status.pid] = status
 
     def _count(
         self, job: batch_messages.BatchJobExit, request: batch_messages.SyncBatches
@@ -767,6 +797,8 @@ class BatchManager:
             id_ = job.provisional_id
             if id_ and self.tasks.mark_provisional(batch.template, job.index, id_, status):
                 batch.cursor.provisional += 1
+                if status.cause == "node_lost":
+                    batch.cursor.silent[job.index] = str(status.node)
                 provisional = self._provisional_job(job.batch, job.index, id_, status)
             self._add_attempt(batch, job.index, status)
             if provisional is None:  # Its warnings would not remain true.
@@ -805,6 +837,10 @@ class BatchManager:
         cursor.finish(index, status, result)
         if result.outcome == "queued":
             batch.queues = self.tasks.step_queues(name, cursor)
+        apply_charges(self._persistent.tasks, name, cursor, index)
+        if index > cursor.last_index and result.outcome == "failed":  # The retry can still run it.
+            cursor.remove_failure(index, status, result)
+            cursor.skipped -= 1
         cursor.failures_in_row = in_row
         if cursor.curve:
             cursor.add_curve_point(result.history[-1].step)

@@ -22,6 +22,8 @@ from maxwell.records.call_approvals import CallAnswer, CallUsage
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
@@ -42,6 +44,7 @@ class RemoteCallManager:
         persistent: the persistent state.
         usage: the daily usage.
         charges_energy: whether accounts pay for the energy of calls, as they do under a budget.
+        on_charged: see `BatchManager.charge`.
     """
 
     def __init__(
@@ -52,10 +55,11 @@ class RemoteCallManager:
         usage: UsageTracker,
         *,
         charges_energy: bool,
+        on_charged: Callable[[str, str, str, CallUsage], None],
     ) -> None:
         self._ledger, self._scheduler, self._usage = ledger, scheduler, usage
         self._table, self._clock = persistent.remote_calls, persistent.clock.source
-        self._charges_energy = charges_energy
+        self._charges_energy, self._on_charged = charges_energy, on_charged
         self._rows: dict[str, RemoteCallsRow] = {}
         self._queues: dict[str, RemoteCallQueue] = {}
         self._heard: dict[str, tuple[float, int]] = {}
@@ -119,7 +123,7 @@ class RemoteCallManager:
     def report(self, payer: str, report: CallReport) -> CallAnswer:
         """Charges an attempt's settled calls, and decides on those that wait."""
         share = report.share
-        stored = self._rows.get(share) or RemoteCallsRow(payer, report.batch)
+        stored = self._rows.get(share) or RemoteCallsRow(payer, report.batch, job=report.job)
         if report.version <= self._heard.get(share, (0, stored.version))[1]:
             return CallAnswer()  # Its sender has given up on the answer.
         queue = self._queue(share, row := self._revive(stored))
@@ -130,6 +134,7 @@ class RemoteCallManager:
         row = replace(row, held=queue.held, in_flight=queue.in_flight)
         if row != stored:
             self._rows[share] = self._table[share] = replace(row, version=report.version)
+            self._attribute(share, row)
         return answer
 
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:
@@ -143,7 +148,14 @@ class RemoteCallManager:
         if share in self._rows:
             self._rows[share] = row
         self._forget(share)
-        self._charge(row, used or replace(row.used, credits=row.used.credits + row.held.energy_uj))
+        used = used or replace(row.used, credits=row.used.credits + row.held.energy_uj)
+        self._attribute(share, self._charge(row, used))
+
+    def _attribute(self, share: str, row: RemoteCallsRow) -> None:
+        calls = row.used.calls + (0 if row.lost_day is None else row.in_flight)
+        cost = row.charged_microusd
+        confirmed = row.used.cost_microusd - row.used.unconfirmed_microusd
+        self._on_charged(row.batch, row.job, share, CallUsage(calls, cost, cost - confirmed))
 
     def poll(self) -> None:
         """Charges the calls of silent attempts as unconfirmed, so that no call waits for them."""
@@ -156,6 +168,7 @@ class RemoteCallManager:
                 self._close_queue(share)
                 if (row := self._rows.get(share)) and (row.in_flight or row.held != NOTHING):
                     self._rows[share] = self._table[share] = self._write_off(row)
+                    self._attribute(share, self._rows[share])
 
     def _write_off(self, row: RemoteCallsRow) -> RemoteCallsRow:
         """Charges the dollars of calls in flight. Their credits stay held until the bill."""

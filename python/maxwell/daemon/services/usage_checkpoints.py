@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final
 from maxwell.daemon.rpc.messages import Checkpoint
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.grants.token import grant_of
+from maxwell.records.call_approvals import CallUsage
+from maxwell.records.model_bill import total
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
@@ -62,6 +64,7 @@ class Checkpoints(UsageStore):
 
     Attributes:
         is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
+        on_charged: see `BatchManager.charge`.
     """
 
     def __init__(
@@ -74,6 +77,7 @@ class Checkpoints(UsageStore):
     ) -> None:
         self._owners_file = str(state.absolute() / "object-owners.db")
         self.is_member = False
+        self.on_charged: Callable[[str, str, str, CallUsage], None] = lambda *_: None
         self._usage = usage
         self._engine = engine
         self._persistent = persistent
@@ -82,6 +86,10 @@ class Checkpoints(UsageStore):
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
+        if (batch := entry.config.cluster_batch) and not entry.config.home_node:
+            bill = total(entry.worst_case)
+            used = CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd)
+            self.on_charged(batch, entry.name, str(entry.number), used)
         is_limited = self._is_limited(entry)
         if is_reservation and not is_limited:
             return

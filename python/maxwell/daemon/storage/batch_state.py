@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
+from maxwell.config.batches import member_name
 from maxwell.config.schema import ProcessConfig
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.node_tallies import NodeTally, avoided_nodes
@@ -80,7 +81,7 @@ class BatchCursor(msgspec.Struct):
     models: tuple[ModelBill, ...] = ()
     """The model calls of the jobs that will not restart."""
     skipped: int = 0
-    """The tasks after `last_index` that succeeded before a retry."""
+    """The tasks after `last_index` that a retry leaves out: successes and `provisional` ones."""
     earlier_successes: int = 0
     failures_in_row: int = 0
     failures: dict[str, int] = {}
@@ -101,12 +102,22 @@ class BatchCursor(msgspec.Struct):
     """The tasks up to `last_index` that wait for another attempt."""
     curve: tuple[CurvePoint, ...] = ()
     nodes: dict[str, NodeTally] = {}
+    silent: dict[int, str] = {}
+    """The node of each `provisional` job that may still be running, by index."""
+    has_charges: bool = False
+    """Whether `TaskStore.charges` has every attempt, which needs all nodes to be upgraded."""
 
     @property
     def position(self) -> int:
         """A number that grows whenever a job leaves the queue."""
         ended = sum(step.result.attempts for step in self.steps)
         return ended + len(self.active) if self.steps else self.last_index
+
+    def describe_silent(self, batch: str) -> str:
+        """Names the jobs that may still be running, and their nodes."""
+        jobs = ", ".join(member_name(batch, index) for index in sorted(self.silent))
+        nodes = " or ".join(sorted({*self.silent.values()}))
+        return f"node {nodes} is down, but may still be running {jobs}"
 
     def unstarted(self, count: int) -> int:
         """Returns the number of tasks that are queued or cancelled."""
@@ -166,7 +177,13 @@ class BatchCursor(msgspec.Struct):
         self.add_attempt(exited, -1)
         self._add_job(exited, result, -1)
         self._add_to_step(exited, result, -1)
-        self.failed, self.provisional = self.failed - 1, self.provisional - 1
+        self.provisional -= 1
+        self.silent.pop(index, None)
+        self.remove_failure(index, exited, result)
+
+    def remove_failure(self, index: int, exited: Process, result: TaskResult) -> None:
+        """Reverses `add_failure`."""
+        self.failed -= 1
         group = _failure_group(exited, result)
         group = group if group in self.failures else OTHER_FAILURES
         if (count := self.failures.pop(group, 0)) > 1:
@@ -241,6 +258,8 @@ def batch_status(
     warnings = (*template.warnings, *cursor.warnings)
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
+    if cursor.silent:
+        warnings += (f"{cursor.describe_silent(config.name)}, which a retry leaves out",)
     what, quoted = command_line(config, bytes_max)
     return Process(
         name=config.name,
@@ -294,5 +313,6 @@ def batch_status(
             steps=tuple(step.result for step in cursor.steps),
             curve=cursor.curve,
             avoided_nodes=avoided_nodes(cursor.nodes) if cursor.succeeded or not outcome else {},
+            silent_nodes=tuple(sorted({*cursor.silent.values()})),
         ),
     )

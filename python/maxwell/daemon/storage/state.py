@@ -167,6 +167,7 @@ class RemoteCallsRow(msgspec.Struct, frozen=True, omit_defaults=True):
     in_flight: int = 0
     lost_day: int | None = None
     """The day on which the calls in flight were charged as unconfirmed, if they were."""
+    job: str = ""
 
     @property
     def charged_microusd(self) -> int:

@@ -12,6 +12,7 @@ import msgspec
 from maxwell.api.models import Process
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
+from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
         home: the node from which its account was adopted, or an empty string.
         is_replicated: whether the record, the list and the results are part of the home's ledger.
         template: what is needed to correct provisional results after the batch has finished.
+        carried: the JSON of a `JobRow` that names the archive of its `--carry` directory.
     """
 
     submitted_s: float
@@ -44,6 +46,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
     home: str = ""
     is_replicated: bool = False
     template: BatchTemplate | None = None
+    carried: str = ""
 
 
 class ProvisionalResult(msgspec.Struct, frozen=True):
@@ -77,6 +80,7 @@ class TaskStore:
         self._rows = store.table("batch_tasks", list[str])
         self._results = store.table("task_results", TaskResult)
         self._provisional = store.table("provisional_results", ProvisionalResult, is_binding=True)
+        self._charges = store.table("task_charges", dict[str, CallUsage])
         self.replicated: Final[dict[str, str]] = {
             name: record.home
             for name, record in self._records.load().items()
@@ -122,6 +126,14 @@ class TaskStore:
             self._provisional[_key(batch, index)] = result
         self._note_result(batch, index)
 
+    def charges(self, batch: str, index: int) -> dict[str, CallUsage]:
+        """Returns what the account has paid for a task's calls, by share or local process ID."""
+        return self._charges.get(_key(batch, index)) or {}
+
+    def set_charges(self, batch: str, index: int, charges: dict[str, CallUsage]) -> None:
+        self._charges[_key(batch, index)] = charges
+        self._note_result(batch, index)
+
     def _note_result(self, batch: str, index: int) -> None:
         if self.changes is not None and batch in self.replicated:
             self.changes.results.add((batch, index))
@@ -135,13 +147,12 @@ class TaskStore:
         """Returns a committed task list as JSON."""
         return b"[%b]" % b",".join(row for _, row in self._rows.encoded(batch + _SEPARATOR))
 
-    def encoded_results(self, batch: str) -> tuple[dict[int, bytes], dict[int, bytes]]:
-        """Returns the JSON of a batch's committed results and provisional results, by index."""
-        results, provisional = (
+    def encoded_results(self, batch: str) -> list[dict[int, bytes]]:
+        """Returns the JSON of a batch's committed results, provisional results and charges."""
+        return [
             {_index(key): value for key, value in table.encoded(batch + _SEPARATOR)}
-            for table in (self._results, self._provisional)
-        )
-        return results, provisional
+            for table in (self._results, self._provisional, self._charges)
+        ]
 
     def put(
         self,
@@ -168,9 +179,8 @@ class TaskStore:
         """Deletes everything about a batch."""
         if self._records.get(batch) is not None:
             del self._records[batch]
-            self._rows.delete_prefix(batch + _SEPARATOR)
-            self._results.delete_prefix(batch + _SEPARATOR)
-            self._provisional.delete_prefix(batch + _SEPARATOR)
+            for table in (self._rows, self._results, self._provisional, self._charges):
+                table.delete_prefix(batch + _SEPARATOR)
             if self.replicated.pop(batch, None) is not None and self.changes is not None:
                 self.changes.lists.add(batch)
 

@@ -121,6 +121,7 @@ class RemotePayer:
             share=config.home_share,
             version=self._version,
             batch=config.cluster_batch,
+            job=config.name,
             used=CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, credits),
             held=held + self._approvals.unused,
             in_flight=len(self._gateway.calls.in_flight) + len(self._approvals.answers),

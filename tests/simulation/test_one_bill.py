@@ -1,0 +1,143 @@
+"""After the loss of a node, a batch has one bill, and the advised retry completes it."""
+
+import asyncio
+import shutil
+
+import pytest
+
+from maxwell.client import requests
+from maxwell.observe.batch_explanation import retry_hint
+from maxwell.records.model_bill import total
+from simulation.machine.programs import Script, Sleep
+from simulation.scenario import simulated
+from simulation.steps import (
+    IDLE,
+    await_holder,
+    drain,
+    drained,
+    funded_cluster,
+    join,
+    refused,
+    running,
+    status_when,
+    stored_rows,
+)
+from simulation.test_batch_tasks import CALL, FAIL, define, results, retry
+
+pytestmark = pytest.mark.extended
+TASKS = 2
+QUICK = {("a", "pause", "lost", 0), ("b", "pause", "lost", 0), ("b", "destroy", "never", 0)}
+LOSSES = [
+    pytest.param(*loss, marks=() if loss in QUICK else pytest.mark.slow)
+    for victim in "ab"
+    for fault in ("destroy", "crash", "pause")
+    for restart in ("never", "lost")
+    for writes in range(6)
+    for loss in [(victim, fault, restart, writes)]
+]
+
+
+async def assert_one_bill(batch, via):
+    await asyncio.sleep(6)  # Usage is sampled.
+    bill, tasks = total((await via.world.status(batch, via)).models), await results(batch, via)
+    days = [day for day in await via.client.usage() if day.account.startswith("default")]
+    whole, unconfirmed = bill.cost_microusd, bill.unconfirmed_microusd
+    assert whole == sum(task.cost_microusd for task in tasks)
+    assert whole == sum(day.model_cost_microusd for day in days)
+    assert whole == sum(one.cost_microusd for task in tasks for one in task.history)
+    for rows in (tasks, days):
+        assert unconfirmed == sum(row.unconfirmed_microusd for row in rows)
+    assert whole - unconfirmed <= sum(j.invoice_microusd for j in batch.members.values()) <= whole
+    assert all(task.unconfirmed_microusd in (0, CALL.bound.cost_microusd) for task in tasks)
+
+
+@pytest.mark.parametrize(("victim", "fault", "restart", "writes"), LOSSES)
+@simulated
+async def test_batch_tasks_and_account_agree(world, victim, fault, restart, writes):
+    """The node fails at one of the writes to NATS that settle a call and reserve the next."""
+    a, b = await funded_cluster(world, "ab", cells=TASKS)
+    lost, other = (a, b) if victim == "a" else (b, a)
+    batch = define(world, a, Script((CALL,) * 4), TASKS, restart=restart, total_spend_max="5 USD")
+    async with drained(other):
+        await world.send(batch)
+        await world.until(lambda: len(running(world)) == TASKS)
+    await world.until(lambda: batch.members[1].invoice_microusd > CALL.price.cost_microusd)
+    await asyncio.sleep(CALL.duration_s / 2)
+    seen = []
+
+    def fail(subject, _data):
+        seen.append(subject)
+        if len(seen) == writes + 1:
+            getattr(lost, fault)()
+
+    world.store_listeners.append(fail)
+    await world.until(lambda: len(seen) > writes)
+    await await_holder(other)
+    await world.wait(batch, other)
+    await assert_one_bill(batch, other)
+
+    lost.resume()
+    await (other.client.remove(lost) if fault == "destroy" else join(lost))
+    await await_holder(other if fault == "destroy" else a, other)
+    status = await status_when(batch, lambda status: not status.batch.silent_nodes, other)
+    await assert_one_bill(batch, other)
+    if status.batch.failures.get("node_lost"):
+        assert (await retry(batch, other)).batch.succeeded == TASKS
+        await assert_one_bill(batch, other)
+
+
+@pytest.mark.parametrize("is_removed_meanwhile", [False, True])
+@simulated
+async def test_retry_leaves_out_a_task_on_a_silent_node(world, is_removed_meanwhile):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, Script((Sleep(5),)), 2, parallel=1)
+    batch.scripts = {1: FAIL}
+    async with drained(a):
+        await world.send(batch)
+        await world.until(lambda: "j-2" in running(world))
+    b.destroy()
+    assert "`maxwell node rm b`" in retry_hint(await world.wait(batch))
+    batch.scripts = {}
+    retrying = asyncio.create_task(retry(batch, a))
+    await world.until(lambda: "j-1" in running(world))
+    assert "j-2" in " ".join((await world.status(batch)).warnings)
+    if not is_removed_meanwhile:
+        status = await retrying
+        assert (status.exit_code, status.batch.failed_indexes) == (1, (2,))
+        assert [one.cause for one in await results(batch, a)] == ["", "node_lost"]
+        with refused("MX2031", "j-2"):
+            await a.client.ask(requests.retry_submission("j"))
+        retrying = retry(batch, a)
+    await a.client.remove(b)
+    status = await retrying
+    assert (status.exit_code, status.batch.succeeded, status.batch.silent_nodes) == (0, 2, ())
+
+
+@pytest.mark.parametrize("delay_s", [0, pytest.param(4_500, marks=pytest.mark.slow)])
+@simulated
+async def test_retry_has_the_directory_of_a_destroyed_submitter(world, delay_s):
+    a, b = await funded_cluster(world, "ab")
+    (world.root / "work/input").write_text("data")
+    await drain(a)
+    batch = await world.send(define(world, a, FAIL, 1))
+    await world.wait(batch)
+    sent = stored_rows(world)["j-1"].sent
+    await asyncio.sleep(2 + delay_s)
+    a.destroy()
+    shutil.rmtree(world.root / "work")
+    await await_holder(b)
+    batch.scripts = {1: Script((Sleep(1),))}
+    assert (await retry(batch, b)).exit_code == 0
+    assert stored_rows(world)["j-1"].sent == sent
+
+
+@simulated
+async def test_no_retry_is_advised_for_a_batch_that_was_pinned_to_a_lost_node(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = await world.send(define(world, a, IDLE, 3, kind="command"))
+    await asyncio.sleep(3)
+    a.crash()
+    await await_holder(b)
+    hint = retry_hint(await world.status(batch, b))
+    assert "maxwell retry" not in hint
+    assert "--carry" in hint
