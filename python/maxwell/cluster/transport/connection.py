@@ -138,7 +138,7 @@ async def connect(
         if "permissions violation" in str(error).lower():
             if not any(subject in str(error).lower() for subject in _OPTIONAL_SUBJECTS):
                 on_denied(str(error).removeprefix("nats: "))
-        elif client.options["allow_reconnect"] and kind not in logged:
+        elif client.options["allow_reconnect"] and kind not in logged and not client.is_closed:
             logged.add(kind)
             reason = str(error).removeprefix("nats: ") or type(error).__name__
             if client.is_connected:
