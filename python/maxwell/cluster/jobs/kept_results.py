@@ -81,7 +81,7 @@ class KeptResults:
         paths = {kind: path for kind, path in paths.items() if path.exists()}
         if not (paths or archive):
             return EMPTY_RESULT, []
-        process = replace(process, result_id=f"{row.id}.{row.fence}")
+        process = replace(process, result_id=(result_id := f"{row.id}.{row.fence}"))
         while True:
             try:
                 result = result or await self._store(row, process, archive, paths)
@@ -100,7 +100,7 @@ class KeptResults:
         self.waits.pop(row.name, None)
         if len(nodes) < 2:
             self._checked = None
-        return process.result_id if nodes else "", nodes
+        return result_id if nodes else "", nodes
 
     def _is_awaited(self, row: JobRow) -> bool:
         now = self._member.reconciler.jobs.get(row.name, row)
