@@ -80,6 +80,17 @@ print(sys.prefix, project.__file__, *finder.MAPPING, file=open(sys.argv[1], "w")
     assert tool.read_text() == text
 
 
+def test_forwarded_batch_escalates_with_a_script_above_its_directory(cluster, home, tmp_path):
+    home.open_account("lab", funds="500 J")
+    Path("agent.sh").write_text('echo "$1" > out')
+    check = script(tmp_path / "check.sh", "#!/bin/sh\ngrep -q large out")
+    terms = {"cwd": "runs/{id}/{attempt}", "judge": str(check), "escalate": "model=mini,large"}
+    terms |= {"tasks": TASKS, "carry": True, "account": "lab@home", "funds": "20 J"}
+    with connect_sync(cluster.worker.state) as worker:
+        assert worker.submit(["sh", "../../../agent.sh", "{model}"], **terms).wait().exit_code == 0
+    assert [Path(f"runs/b/{n}/out").read_text() for n in (1, 2)] == ["mini\n", "large\n"]
+
+
 def test_excluded_workdir_is_rejected(home):
     with pytest.raises(ConfigError, match="would return no results"):
         home.submit(["true"], tasks=TASKS, carry=True, cwd="runs/{id}", exclude=["runs"])

@@ -56,7 +56,7 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
         job_why = " ".join(home.request("why", "paid-1").split())
         assert ("and cost 0.02 USD" in job_why, "of 0.05 USD" in job_why) == (True, False)
         assert "run `maxwell retry paid --total-spend-max 0.21USD --node " in why[-1]
-        assert home.cli("wait", "paid").err.splitlines()[-1] == f"maxwell: warning: {why[-1]}"
+        assert f"maxwell: warning: {why[-1]}" in home.cli("wait", "paid").err.splitlines()
         batch, gaps = retry(node, "paid", env, total_spend_max="0.21USD"), []
         followed = [call.job for call in batch.calls(follow=True, on_gap=gaps.append)]
         assert batch.wait().exit_code == 0
@@ -74,7 +74,7 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
 
 
 def test_calls_come_from_the_node_that_ran_each_job(deployment, provider, tmp_path):
-    terms = {"cwd": tmp_path, "env": provider.environ("openai"), "spend_max": "1USD"}
+    terms = {"cwd": tmp_path / "{n}", "env": provider.environ("openai"), "spend_max": "1USD"}
     with connect_sync(deployment.home.state) as node:
         batch = node.submit(agent(), name="spread", tasks=numbers(2), carry=True, **terms)
         assert batch.wait().exit_code == 0

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> CarriedPaths | None:
     """Returns None if a plain copy of the working directory serves, which older nodes can run."""
-    root, below = split_workdir(process, tasks)
+    root, below = split_workdir(process, tasks and tasks.columns)
     base, here, judge = Path(os.path.realpath(root)), Path.cwd(), str(process.get("judge", ""))
     shown = os.environ.get("PWD", "")
     shown = shown if os.path.isabs(shown) and os.path.realpath(shown) == str(here) else str(here)

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config.schema import ProcessConfig
-    from maxwell.records.task_results import TaskList
 
 VARIABLE_PREFIX: Final = "MAXWELL_TASK_"
 COLUMNS_MAX: Final = 256
@@ -157,9 +156,9 @@ def split_folder(template: TaskTemplate, folder: str) -> tuple[str, str]:
     return folder[:start], folder[start:]
 
 
-def split_workdir(process: Mapping[str, object], tasks: TaskList | None) -> tuple[str, str]:
+def split_workdir(process: Mapping[str, object], columns: list[str] | None) -> tuple[str, str]:
     """Applies `split_folder` to a submitted process."""
-    template = task_template(tasks.columns, process.get("escalate")) if tasks else TaskTemplate([])
+    template = task_template(columns, process.get("escalate")) if columns else TaskTemplate([])
     return split_folder(template, str(process.get("folder", "")))
 
 

@@ -318,7 +318,8 @@ class SubmissionRouter:
         if spec.umask == DEFAULT_UMASK:
             spec = replace(spec, umask=None)
         assert spec.process is not None
-        below, is_judged = split_workdir(spec.process, spec.tasks)[1], "judge" in spec.process
+        _, below = split_workdir(spec.process, spec.tasks and spec.tasks.columns)
+        is_judged = "judge" in spec.process
         if directory is not None:  # The paths exist only on the peer.
             spec.process = spec.process | {"folder": f"/{below}"}
             spec.process |= {"judge_folder": "/"} if is_judged else {}

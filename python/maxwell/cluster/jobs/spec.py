@@ -95,7 +95,7 @@ def carried_directory(submission: Submission) -> Path | None:
     """
     if not submission.carry or submission.process is None:
         return None
-    base, _ = split_workdir(submission.process, submission.tasks)
+    base, _ = split_workdir(submission.process, submission.tasks and submission.tasks.columns)
     paths = submission.carried
     path = os.path.realpath(paths.root if paths else Path(submission.folder, base))
     if encodable(path) != path:
