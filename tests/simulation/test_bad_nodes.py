@@ -6,7 +6,7 @@ from maxwell.client import requests
 from simulation.machine.programs import Attempt, Sleep
 from simulation.scenario import simulated
 from simulation.steps import await_holder, drain, funded_cluster, running
-from simulation.test_batch_tasks import FAIL, Script, define, results, retry
+from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
 
 SLOW = Script((Sleep(12),))
 
@@ -54,7 +54,10 @@ async def answers(batch, via):
     ]
 
 
-@pytest.mark.parametrize("bad", ["c", pytest.param("ab", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "bad",
+    [pytest.param("c", marks=pytest.mark.extended), pytest.param("ab", marks=pytest.mark.slow)],
+)
 @simulated
 async def test_broken_node_is_avoided_before_the_first_success_and_by_a_retry(world, broken, bad):
     a, b, _ = await funded_cluster(world, "abc")
@@ -109,3 +112,13 @@ async def test_escalation_survives_the_loss_of_a_node(world, broken, lost):
         await await_holder(b)
     assert (await world.wait(batch, b)).batch.failures == {}
     assert await answers(batch, b) == [[(0, "unsolved"), (1, "solved")]] * 11
+
+
+@pytest.mark.parametrize("other", [FAIL, Script((CALL,))])
+@simulated
+async def test_failure_suggests_a_bypass_only_if_no_job_reaches_the_gateway(world, other):
+    (a,) = await funded_cluster(world, "a")
+    batch = define(world, a, FAIL, 2, spend_max="1 USD")
+    batch.scripts = {2: other}
+    status = await world.wait(await world.send(batch))
+    assert any("none reached" in text for text in status.warnings) == (other is FAIL)

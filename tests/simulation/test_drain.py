@@ -6,8 +6,9 @@ import pytest
 
 from maxwell.cluster import node_api_models
 from maxwell.cluster.jobs.drain_mark import DRAIN_FILE
+from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster, join, refused
+from simulation.steps import IDLE, SHORT, funded_cluster, join, refused, running
 
 
 async def state_of(node, *, via):
@@ -67,3 +68,38 @@ async def test_node_that_awaits_its_own_lease_is_not_told_to_rename(world):
     with refused("MX2030", "waiting for its earlier lease to expire") as raised:
         await b.client.remove(a)
     assert raised.value.hint == "try again in 22 seconds"
+
+
+@pytest.mark.extended
+@simulated
+async def test_jobs_stay_until_the_deadline_which_survives_a_restart(world):
+    a, b = await funded_cluster(world, "ab")
+    await a.client.ask(node_api_models.drain("b", on=True))
+    short = await world.submit(a, "short", Script((Sleep(8),)), restart="lost")
+    long = await world.submit(a, "long", IDLE, restart="lost")
+    await world.until(lambda: len(running(world)) == 2)
+    await a.client.ask(node_api_models.drain("b", on=False))
+    node = await b.client.ask(node_api_models.drain("a", on=True, deadline="30s"))
+    assert (node.state, node.jobs) == ("draining", 2)
+    assert (await world.wait(await world.submit(a, "new", SHORT))).node == "b"
+    await world.wait(short)
+    a.crash_api()
+    await asyncio.sleep(2)
+    await join(a)
+    assert await state_of(a, via=b) == "draining"
+    assert (await b.client.nodes())["a"].drain_deadline == node.drain_deadline != ""
+    assert [one.node for one in (*short.attempts, *long.attempts)] == [a, a]
+    await world.until(lambda: long.attempts[-1].node is b)
+    assert not (await b.client.nodes())["a"].drain_deadline
+
+
+@simulated
+async def test_refused_deadline_drains_nothing(world, monkeypatch):
+    a, b = await funded_cluster(world, "ab")
+    for on, deadline, code in ((True, "5", "MX1005"), (False, "5s", "MX1009")):
+        with refused(code):
+            await b.client.ask(node_api_models.drain("a", on=on, deadline=deadline))
+    monkeypatch.setattr("maxwell.cluster.http.nodes.DRAIN_DEADLINE_SCHEMA", 1_000)
+    with refused("MX1009", "cannot wait"):
+        await b.client.ask(node_api_models.drain("a", on=True, deadline="1h"))
+    assert await state_of(a, via=b) == "up"

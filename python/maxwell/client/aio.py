@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from aiohttp import ClientResponse
 
     from maxwell.api.exec_models import ExecCommand
+    from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.retry import RetryTerms
@@ -101,6 +102,20 @@ class AsyncNode:
     async def info(self) -> Node:
         """Returns the node's status."""
         return await self.ask(requests.node_info())
+
+    async def nodes(self) -> list[ClusterNode]:
+        """Lists the nodes of the cluster."""
+        from maxwell.client.cluster_nodes import nodes
+
+        return await self.ask(nodes())
+
+    async def drain(
+        self, name: str, *, on: bool = True, deadline: str | None = None
+    ) -> ClusterNode:
+        """Starts or ends the drain of a cluster node. Its jobs may stay for `deadline`, as `2h`."""
+        from maxwell.client.cluster_nodes import drain
+
+        return await self.ask(drain(name, on=on, deadline=deadline))
 
     async def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
 
     from maxwell.api.exec_models import ExecCommand
+    from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.exec_sync import SyncExec
     from maxwell.client.retry import RetryTerms
@@ -96,6 +97,18 @@ class SyncNode:
     def info(self) -> Node:
         """Returns the node's status."""
         return self.ask(requests.node_info())
+
+    def nodes(self) -> list[ClusterNode]:
+        """Lists the nodes of the cluster."""
+        from maxwell.client.cluster_nodes import nodes
+
+        return self.ask(nodes())
+
+    def drain(self, name: str, *, on: bool = True, deadline: str | None = None) -> ClusterNode:
+        """Starts or ends the drain of a cluster node. Its jobs may stay for `deadline`, as `2h`."""
+        from maxwell.client.cluster_nodes import drain
+
+        return self.ask(drain(name, on=on, deadline=deadline))
 
     def submit(
         self, target: str | os.PathLike[str] | Sequence[str], **terms: Unpack[Terms]

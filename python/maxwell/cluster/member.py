@@ -23,7 +23,7 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.disk_eviction import evict_jobs
-from maxwell.cluster.jobs.drain_mark import is_marked_drained, mark_drained
+from maxwell.cluster.jobs.drain_mark import is_marked_drained, mark_drained, marked_deadline
 from maxwell.cluster.jobs.engine_monitor import EngineMonitor
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.error_boundary import log, supervise
@@ -116,6 +116,7 @@ class Member:
             runs_vms=host.runs_vms(),
             has_env_key=bool(config.env_key_file),
             providers=configured_providers(os.environ),
+            drain_deadline=marked_deadline(Path(config.state)),
         )
         self.reconciler.is_draining = is_marked_drained(Path(config.state))
         self._rows = RowSync(self)
@@ -264,7 +265,13 @@ class Member:
                 "`--name` to the node name in the user's permissions"
             )
 
-    async def drain(self, *, is_on: bool) -> NodeRow:
+    def _set_drain_deadline(self, deadline: str) -> None:
+        reconciler = self.reconciler
+        reconciler.metrics = replace(reconciler.metrics, drain_deadline=deadline)
+        self.thermal.drain(is_on=reconciler.is_draining and not deadline)
+        reconciler.request_heartbeat()
+
+    async def drain(self, *, is_on: bool, deadline: str = "") -> NodeRow:
         """Starts or cancels draining this node, and returns its row once the cluster has it.
 
         Raises:
@@ -272,14 +279,13 @@ class Member:
         """
         reconciler = self.reconciler
         reconciler.is_draining = is_on or reconciler.is_shutting_down
-        self.thermal.drain(is_on=is_on)
-        if not is_on:
+        self._set_drain_deadline(deadline)
+        if not is_on or (deadline and not reconciler.is_overheated):
             reconciler.cancel_migrations()
-        reconciler.request_heartbeat()
         self.wake()
         change = f"node {self.name} is {'draining' if is_on else 'no longer draining'}"
         try:
-            mark_drained(Path(self._config.state), is_on=is_on)
+            mark_drained(Path(self._config.state), is_on=is_on, deadline=deadline)
         except OSError as error:
             raise NodeError(
                 f"{change}, but only until it restarts: failed to store that: {error.strerror}",
@@ -289,7 +295,8 @@ class Member:
 
         def is_stored() -> bool:
             row = reconciler.nodes.get(self.name)
-            is_current = row is not None and row.state == reconciler.leases.state
+            wanted = reconciler.leases.state, reconciler.metrics.drain_deadline
+            is_current = row is not None and (row.state, row.drain_deadline) == wanted
             return is_current and reconciler.has_lease(self.now_ms())
 
         if not await self.wait_until(is_stored, timeout_s=DRAIN_TIMEOUT_S):
@@ -354,6 +361,9 @@ class Member:
             elif not self.reconciler.has_name_conflict and subscription is None:
                 subscription = await self.relay.serve(self.name, app, self._rows.on_notification)
             store.update_watch()
+            deadline = self.reconciler.metrics.drain_deadline
+            if deadline and deadline < self.clock.utc_text():
+                self._set_drain_deadline("")
             planned = self.reconciler.reconcile(self.now_ms())
             self.local_jobs.update_lease(self.reconciler.lease)
             for action in planned:

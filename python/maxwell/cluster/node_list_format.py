@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.cluster.node_api_models import STATE_LABELS
 from maxwell.observe.column_fitting import Column, plain_lines
 from maxwell.observe.number_format import price, watts
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,7 +41,12 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
     if any(node.accounts_on for node in nodes):
         cells = [node.accounts_on or "–" for node in nodes]
         columns.append(Column(title="accounts on", cells=cells, rank=0, justify="left"))
-    return plain_lines(columns, width) + _problem_lines(nodes)
+    waits = [drain_line(node) for node in nodes if node.drain_deadline and node.jobs]
+    return plain_lines(columns, width) + _problem_lines(nodes) + waits
+
+
+def drain_line(node: ClusterNode) -> str:
+    return f"{node.name} waits for {format_count(node.jobs, 'job')} until {node.drain_deadline}"
 
 
 def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, TypeVar
+import time
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.node_api_models import ClusterNode, Membership, StandaloneNode
 
 T = TypeVar("T")
+_POLL_S: Final = 1.0
 
 
 @click.group(subcommand_metavar="ls|drain|rm ...")
@@ -51,18 +53,39 @@ def ls(*, json: bool, node: str | None) -> int:
 @command.command()
 @click.argument("name")
 @click.option("--off", is_flag=True, help="Stop draining and accept jobs again.")
+@click.option("--deadline", metavar="DURATION", help="First wait this long for running jobs.")
+@click.option("--detach", is_flag=True, help="Return while the node waits.")
 @json_option
 @node_option
 @common_options
-def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
+def drain(
+    *, name: str, off: bool, deadline: str | None, detach: bool, json: bool, node: str | None
+) -> int:
     """Stop scheduling jobs on a node and move VMs and restartable jobs away.
 
     Other jobs stay on the node until they exit. `maxwell ps` shows where each job runs.
     The node stays drained, also across restarts, until you pass `--off`.
+
+    With `--deadline`, the command returns once the jobs that are not pinned have ended, or the
+    deadline has passed. Interrupting it does not end the drain.
     """
     from maxwell.cluster.node_api_models import drain as drain_request
+    from maxwell.cluster.node_api_models import nodes
+    from maxwell.cluster.node_list_format import drain_line
 
-    member = _cluster_request(node, drain_request(name, on=not off))
+    member = _cluster_request(node, drain_request(name, on=not off, deadline=deadline))
+    shown = ""
+    while member.state == "draining" and member.drain_deadline and member.jobs and not detach:
+        if shown != (shown := drain_line(member)):
+            sys.stderr.write(f"{shown}\n")
+        time.sleep(_POLL_S)
+        found = (one for one in _cluster_request(node, nodes()) if one.name == name)
+        member = next(found, replace(member, state="left"))
+    if shown and member.state != "draining":
+        raise NodeError(f"node {name} is no longer draining", hint="see `maxwell node ls`")
+    if member.jobs and not (off or member.drain_deadline):
+        advice = "see `maxwell ps`" if deadline else "pass --deadline to let jobs finish first"
+        print_warning(f"the restartable jobs on {name} start again elsewhere; {advice}")
     if json:
         print_json(member)
     else:

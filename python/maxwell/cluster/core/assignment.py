@@ -121,7 +121,8 @@ class JobAssignment:
     def must_leave(self, row: JobRow) -> bool:
         """Returns whether a running job should move, as when this node has given up its account."""
         is_unpaid = row.home == self._name != self._members.ring.holder_of(self._name)
-        return self._leases.is_draining or (is_unpaid and bool(self._leases.metrics.problem))
+        is_evicting = self._leases.is_draining and not self._leases.metrics.drain_deadline
+        return is_evicting or (is_unpaid and bool(self._leases.metrics.problem))
 
     def is_preferred(self) -> bool:
         """Returns whether this node has an unused core, and no watched peer is a better place."""

@@ -224,7 +224,8 @@ class LeaseManager:
             epoch=self.epoch,
             beat=self._rng.getrandbits(48),
             state=self.state,
-            jobs=sum(attempt.state == "running" for attempt in attempts),
+            # A drain also waits for the jobs that are starting, or storing their exits.
+            jobs=sum(a.state == "running" or bool(self.metrics.drain_deadline) for a in attempts),
         )
         self._last_heartbeat_ms = now_ms
         self._pending_heartbeats[heartbeat.beat] = now_ms, self._sent_connection

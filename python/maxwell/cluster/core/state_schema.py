@@ -18,6 +18,7 @@ PAYER_SCHEMA: Final = 6
 """The first schema whose nodes reserve model calls on the paying account's node."""
 ESCALATION_SCHEMA: Final = 7
 """The first schema whose nodes can take over a batch that escalates."""
+DRAIN_DEADLINE_SCHEMA: Final = 7
 # No row holds an option that always pins its job.
 CHARGES_SCHEMA: Final = 7
 """From this version, a report on model calls names its job."""
@@ -98,6 +99,8 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     free_gpus: int = 0
     problem: str = ""
     """Why the node has stepped aside until it recovers; empty if it is healthy."""
+    drain_deadline: str = ""
+    """Until when its drain leaves running jobs alone, in UTC, ISO 8601; cleared at that time."""
 
     @property
     def is_up(self) -> bool:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
 from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.cluster.core.discounts import evacuation_price_ppm
-from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
+from maxwell.cluster.core.state_schema import DRAIN_DEADLINE_SCHEMA, LEASE_MS, MARGIN_MS
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.membership import current_nodes, membership_of
 from maxwell.cluster.node_api_models import MEMBERSHIP, NODES, ClusterNode, Drain
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.http.validation import read_json_body
-from maxwell.errors import NodeError, choices_hint
+from maxwell.errors import ConfigError, NodeError, choices_hint
+from maxwell.units import parse_duration_ns
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -92,8 +94,15 @@ class NodeHandlers:
         self._check_no_name_conflict()
         requested = await read_json_body(request, Drain)
         if request.path_params["name"] == self._member.name:
-            return await self.drain_local(is_on=requested.on)
+            return await self.drain_local(requested)
         name = self._target_node(request)
+        can_wait = self._member.reconciler.nodes[name].schema_max >= DRAIN_DEADLINE_SCHEMA
+        if requested.deadline is not None and not can_wait:
+            raise ConfigError(
+                f"node {name} was not drained: its release cannot wait for running jobs",
+                code="MX1009",
+                hint="let them end with `maxwell wait`, then drain it without --deadline",
+            )
         path = f"{NODES}/{name}/drain"
         response = await self._member.relay.request(name, "POST", path, encode(requested))
         return Response(response.body, media_type=JSON_TYPE)
@@ -136,9 +145,16 @@ class NodeHandlers:
             )
         return name
 
-    async def drain_local(self, *, is_on: bool) -> Response:
+    async def drain_local(self, requested: Drain) -> Response:
         """Starts or cancels draining this node."""
-        node = await self._member.drain(is_on=is_on)
+        deadline = ""
+        if requested.deadline is not None:
+            if not requested.on:
+                raise ConfigError("deadline: cannot be used when ending a drain", code="MX1009")
+            wait_us = parse_duration_ns(requested.deadline, what="deadline") // 1_000
+            end = self._member.clock.utc_now() + timedelta(microseconds=wait_us)
+            deadline = end.isoformat(timespec="seconds")
+        node = await self._member.drain(is_on=requested.on, deadline=deadline)
         return json_response(self._record(node))
 
     def _record(self, row: NodeRow, *, is_stale: bool = False) -> ClusterNode:
@@ -164,5 +180,6 @@ class NodeHandlers:
             has_lease=member.reconciler.has_lease(member.now_ms()) if is_here else None,
             is_stale=is_stale,
             problem=row.problem,
+            drain_deadline=row.drain_deadline if row.is_up else "",
             accounts_on=None if holder == row.name else holder,
         )

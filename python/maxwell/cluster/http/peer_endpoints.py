@@ -181,7 +181,7 @@ class PeerHandlers:
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining this node."""
-        return await self._nodes.drain_local(is_on=(await read_json_body(request, Drain)).on)
+        return await self._nodes.drain_local(await read_json_body(request, Drain))
 
     async def simulate_fan_failure(self, request: Request) -> Response:
         """Simulates a fan failure on this node."""

@@ -1,10 +1,11 @@
-"""Keeps a node drained across restarts, as an empty file, which fits on a full disk."""
+"""Keeps a node drained across restarts, as a file. Without a deadline, it fits on a full disk."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
 from maxwell.util.durability import sync_path
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -17,10 +18,15 @@ def is_marked_drained(state: Path) -> bool:
     return (state / DRAIN_FILE).is_file()
 
 
-def mark_drained(state: Path, *, is_on: bool) -> None:
+def marked_deadline(state: Path) -> str:
+    """Returns the `NodeRow.drain_deadline` that the node was left with."""
+    return (state / DRAIN_FILE).read_text(errors="replace") if is_marked_drained(state) else ""
+
+
+def mark_drained(state: Path, *, is_on: bool, deadline: str = "") -> None:
     """Durably sets or clears the mark, or raises `OSError`."""
     if is_on:
-        (state / DRAIN_FILE).touch(0o600)
+        write_file(state / DRAIN_FILE, deadline.encode(), secret=True)
         sync_path(state / DRAIN_FILE)
     else:
         (state / DRAIN_FILE).unlink(missing_ok=True)

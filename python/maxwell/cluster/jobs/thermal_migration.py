@@ -75,7 +75,7 @@ class ThermalMigration:
         )
         host, port = await controller.serve((own_address(self._config.url), 0))
         reconciler = self._member.reconciler
-        if reconciler.is_draining:
+        if reconciler.is_draining and not reconciler.metrics.drain_deadline:
             controller.drain()
         reconciler.metrics = replace(
             reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node

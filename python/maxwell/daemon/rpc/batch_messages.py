@@ -134,7 +134,7 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
 
     exits: list[BatchJobExit]
     last_indexes: dict[int, int] = {}
-    """The `BatchCursor.position` up to which jobs should leave the queue if they may, by batch number."""
+    """The `BatchCursor.position` up to which jobs should leave the queue, by batch number."""
     is_full: bool = False
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}

@@ -18,7 +18,7 @@ from maxwell.daemon.storage.node_tallies import NodeTally, avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.daemon.storage.step_totals import StepTotals, extended_curve
 from maxwell.records.exit_causes import Cancellation
-from maxwell.records.model_bill import Bill, ModelBill, total
+from maxwell.records.model_bill import NO_CALLS_WARNING, Bill, ModelBill, total
 from maxwell.records.task_results import CurvePoint
 
 if TYPE_CHECKING:
@@ -106,6 +106,8 @@ class BatchCursor(msgspec.Struct):
     """The node of each `provisional` job that may still be running, by index."""
     has_charges: bool = False
     """Whether `TaskStore.charges` has every attempt, which needs all nodes to be upgraded."""
+    no_calls_warning: str = ""
+    """That of a failed job. It applies only if the batch ends without any model call."""
 
     @property
     def position(self) -> int:
@@ -138,7 +140,9 @@ class BatchCursor(msgspec.Struct):
         for warning in exited.warnings:
             if warning in template.warnings or warning in self.warnings:
                 continue
-            if len(self.warnings) < WARNINGS_MAX:
+            if exited.exit_code and warning.startswith(NO_CALLS_WARNING):
+                self.no_calls_warning = warning
+            elif len(self.warnings) < WARNINGS_MAX:
                 self.warnings.append(warning)
             else:
                 self.omitted_warnings += 1
@@ -256,6 +260,8 @@ def batch_status(
     if not (queued or cursor.active):
         outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
     warnings = (*template.warnings, *cursor.warnings)
+    if outcome and not cursor.models and cursor.no_calls_warning not in ("", *warnings):
+        warnings += (cursor.no_calls_warning,)
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
     if cursor.silent:

@@ -9,7 +9,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import bypass_warnings, with
 from maxwell.gateway.engine.bypass.codex_command import codex_warnings
 from maxwell.gateway.shared.environment import is_set_up, without_keys
 from maxwell.records.limit_pairs import mismatch_warnings
-from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, is_local_server
+from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, NO_CALLS_WARNING, is_local_server
 from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ def exit_warnings(
     if is_killed and config.batch_name:
         return warnings  # A killed batch usually has jobs that have not yet made their first call.
     if not models and (config.limits_cost or config.model_servers):
-        text = "no model call was counted, because none reached the gateway"
+        text = NO_CALLS_WARNING
         if config.confine:
             warnings.append(text)
         else:
