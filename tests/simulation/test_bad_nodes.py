@@ -2,10 +2,10 @@
 
 import pytest
 
-from maxwell.client import requests
+from maxwell.client import cluster_nodes, requests
 from simulation.machine.programs import Attempt, Sleep
 from simulation.scenario import simulated
-from simulation.steps import await_holder, drain, funded_cluster, running
+from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
 from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
 
 SLOW = Script((Sleep(12),))
@@ -101,7 +101,7 @@ async def test_broken_node_takes_no_step_from_a_task(world, broken):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("lost", "a")
+@pytest.mark.parametrize("lost", [pytest.param("a", marks=pytest.mark.slow), "c"])
 @simulated
 async def test_escalation_survives_the_loss_of_a_node(world, broken, lost):
     a, b, _ = await funded_cluster(world, "abc")
@@ -112,6 +112,8 @@ async def test_escalation_survives_the_loss_of_a_node(world, broken, lost):
         await await_holder(b)
     assert (await world.wait(batch, b)).batch.failures == {}
     assert await answers(batch, b) == [[(0, "unsolved"), (1, "solved")]] * 11
+    await join(world.nodes[lost])
+    await world.until(lambda: not any(row.lives for row in stored_rows(world).values()))
 
 
 @pytest.mark.parametrize("other", [FAIL, Script((CALL,))])
@@ -122,3 +124,15 @@ async def test_failure_suggests_a_bypass_only_if_no_job_reaches_the_gateway(worl
     batch.scripts = {2: other}
     status = await world.wait(await world.send(batch))
     assert any("none reached" in text for text in status.warnings) == (other is FAIL)
+
+
+@simulated
+async def test_last_task_keeps_its_step_although_no_other_node_is_busy(world, broken):
+    a, b = await funded_cluster(world, "ab")
+    broken.add("a")
+    await drain(a)
+    batch = await escalate(world, a, 1)
+    await world.until(lambda: running(world))
+    await a.client.ask(cluster_nodes.drain("a", on=False))
+    assert (await world.wait(batch)).exit_code == 0
+    assert [one.node for one in (await results(batch, b))[0].history] == ["b", "a", "b"]

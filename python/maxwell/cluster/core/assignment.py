@@ -79,9 +79,11 @@ class JobAssignment:
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
         before = self._cache.rows.get(row.name)
-        if before is not None and not before.is_replaceable:
+        if before is not None and not before.yields_to(row):
             return None
         row = self._versioned(row)
+        if before is not None and before.lives:
+            row = replace(row, lives=before.lives, fence=before.fence)
         if target == self._name and self._leases.epoch:
             return self.claim(row)
         self.count_assignment(target)

@@ -40,6 +40,8 @@ class Batch:
     """The jobs that have left the queue and have not been counted, by index."""
     waiting: set[int] = field(default_factory=set[int])
     """The indexes of the jobs that no node has claimed."""
+    nodes: set[str] = field(default_factory=set[str])
+    """The nodes that have had one of its jobs."""
     funds_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Makes the jobs get their funds in order."""
     is_underfunded: bool = False

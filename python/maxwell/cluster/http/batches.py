@@ -214,8 +214,8 @@ class BatchSubmitter:
         waits = {n: text for n, b in self._batches.items() if (text := b.wait_reason)}
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
-        busy = {b.state.number: self._busy_nodes(b) for b in {job.batch for job in exits}}
-        response = await self._engine.request(replace(request, busy_nodes=busy), ClusterBatches)
+        used = {b.state.number: self._used_nodes(b) for b in {job.batch for job in exits}}
+        response = await self._engine.request(replace(request, used_nodes=used), ClusterBatches)
         self._is_admitting = response.is_admitting
         if response.carried is not None:
             member.files.retry_inputs = {
@@ -244,9 +244,9 @@ class BatchSubmitter:
         for batch in ended:
             await member.billing.shares.release_range(batch.template)
 
-    def _busy_nodes(self, batch: Batch) -> list[str]:
-        rows = map(self._stored, batch.jobs.values())
-        return sorted({row.node for row in rows if row and row.node and row.state != "ended"})
+    def _used_nodes(self, batch: Batch) -> list[str]:
+        nodes = self._member.reconciler.nodes
+        return sorted(name for name in batch.nodes & nodes.keys() if nodes[name].state == "up")
 
     def _poll(self) -> None:
         """Looks for the changes that no row update announces."""
@@ -333,6 +333,7 @@ class BatchSubmitter:
                 self._spawn(job, self._create(job))
             return
         job.is_stored = job.is_funded = True
+        batch.nodes.add(row.node)
         if row.state == "waiting":
             batch.waiting.add(job.index)
             if row.avoided != (nodes := batch.state.avoided_nodes):

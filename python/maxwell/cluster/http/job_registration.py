@@ -185,7 +185,7 @@ class _PendingRegistration:
 
     def _check_can_settle(self, earlier: JobRow | None) -> None:
         """Raises MX2005 if the name's last job needs a node that is down to finish."""
-        if earlier is None or earlier.is_replaceable:
+        if earlier is None or earlier.yields_to(self._row):
             return
         reconciler = self._member.reconciler
         needed = {attempt.node for attempt in earlier.lives if not attempt.used}

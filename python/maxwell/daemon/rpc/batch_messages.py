@@ -142,8 +142,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     held: set[int] = set()
     """The numbers of the batches whose next job waits for room at the model provider."""
     corrections: list[Correction] = []
-    busy_nodes: dict[int, list[str]] = {}
-    """The nodes that run jobs of the batches in `exits`, by batch number."""
+    used_nodes: dict[int, list[str]] = {}
+    """The nodes that are up and have had jobs of the batches in `exits`, by batch number."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):

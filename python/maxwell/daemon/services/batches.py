@@ -132,13 +132,13 @@ class _Batch:
             self.held_from_s = now_s
         self.held_until_s = now_s + HELD_GAP_S
 
-    def count_on_node(self, exited: api.Process, busy_nodes: list[str]) -> bool:
+    def count_on_node(self, exited: api.Process, used_nodes: list[str]) -> bool:
         """Counts a cluster job's result, and returns whether its node may have made it fail."""
         if not (exited.node and tests_its_node(exited)):
             return False
         nodes, failed = self.cursor.nodes, exited.outcome != "finished" or bool(exited.exit_code)
         count_job(nodes, exited.node, failed=failed, is_early=is_early(self.config, exited))
-        return may_be_to_blame(nodes, exited.node, busy_nodes)
+        return may_be_to_blame(nodes, exited.node, used_nodes)
 
     def status(self, clock: Clock, bytes_max: int = TEXT_BYTES_MAX) -> api.Process:
         status = batch_status(self.number, self.template, self.cursor, clock.wall_s(), bytes_max)
@@ -803,8 +803,8 @@ class BatchManager:
             self._add_attempt(batch, job.index, status)
             if provisional is None:  # Its warnings would not remain true.
                 batch.cursor.add_warnings(status, batch.template)
-        busy = request.busy_nodes.get(job.number, [])
-        blames_node = status is not None and batch.count_on_node(status, busy)
+        used = request.used_nodes.get(job.number, [])
+        blames_node = status is not None and batch.count_on_node(status, used)
         self._end_job(batch, job.index, status, job.problem, blames_node=blames_node)
         batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
         self._save(batch)

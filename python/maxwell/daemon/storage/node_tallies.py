@@ -69,11 +69,11 @@ def avoided_nodes(tallies: dict[str, NodeTally]) -> dict[str, int]:
     }
 
 
-def may_be_to_blame(tallies: dict[str, NodeTally], node: str, busy: list[str]) -> bool:
-    """Returns whether a node only fails, while a node that is `busy` with the batch may work."""
+def may_be_to_blame(tallies: dict[str, NodeTally], node: str, used: list[str]) -> bool:
+    """Returns whether a node only fails, while another that the batch has `used` may work."""
     suspects = {name for name, tally in tallies.items() if tally.early == tally.ended}
     suspects.update(avoided_nodes(tallies))
-    return node in suspects and not suspects.issuperset(busy)
+    return node in suspects and not suspects.issuperset(used)
 
 
 def _is_unlikely(run: int, failures: int, jobs: int, odds_min: int) -> bool:
