@@ -157,19 +157,24 @@ def test_attempts_are_numbered_in_retries_and_escalations(cluster, tmp_path):
 
 @pytest.mark.extended
 def test_drain_with_a_deadline_lets_a_task_finish(cluster, tmp_path):
-    gate = tmp_path / "gate"
+    gate, work = tmp_path / "gate", tmp_path / "work"
+    work.mkdir()
     command = ["sh", "-c", 'until test -e "$0"; do sleep 0.1; done', str(gate)]
     with connect_sync(cluster.home.state) as home:
-        batch = home.submit(command, tasks=["a"], cwd=tmp_path, env={}, carry=True, restart="lost")
-        await_true(lambda: any(job.pid and not job.batch for job in home.processes()))
+        batch = home.submit(command, tasks=["a"], cwd=work, env={}, carry=True, restart="lost")
+        await_true(
+            "a job starts", lambda: any(job.pid and not job.batch for job in home.processes())
+        )
         name = home.process(f"{batch.name}-1").info().node
         try:
             assert home.drain(name, deadline="1h").drain_deadline
-            assert f"{name} waits for 1 job until" in cluster.home.cli("node", "ls").out
+            assert f"{name} waits for 1 job until" in cluster.home.cli("node", "ls").out.decode()
             gate.touch()
             cluster.home.cli("node", "drain", name, "--deadline", "1h")
             assert [node.jobs for node in home.nodes() if node.name == name] == [0]
         finally:
             home.drain(name, on=False)
         assert batch.wait().exit_code == 0
-    assert cluster.home.cli("report", batch.name, "--csv").out.rstrip().endswith(f",{name}")
+    assert (
+        cluster.home.cli("report", batch.name, "--csv").out.decode().rstrip().endswith(f",{name}")
+    )

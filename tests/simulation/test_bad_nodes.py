@@ -3,12 +3,12 @@
 import pytest
 
 from maxwell.client import cluster_nodes, requests
-from simulation.machine.programs import Attempt, Sleep
+from simulation.machine.programs import Attempt, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
 from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
 
-SLOW = Script((Sleep(12),))
+SLOW = Script((Sleep(12), Write("out{MAXWELL_INDEX}")))
 
 
 @pytest.fixture
@@ -91,6 +91,7 @@ async def test_avoided_node_is_used_once_no_other_is_left(world, broken):
     assert list((await world.wait(batch)).batch.avoided_nodes) == ["b"]
 
 
+@pytest.mark.extended
 @simulated
 async def test_broken_node_takes_no_step_from_a_task(world, broken):
     a, b = await funded_cluster(world, "ab")

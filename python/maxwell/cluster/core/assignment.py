@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core.job_status import yields_to
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.core.placement import JOB_MW, choose_node, has_cheaper_peer
 from maxwell.cluster.core.row_versions import with_required_schema
@@ -79,7 +80,7 @@ class JobAssignment:
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
         before = self._cache.rows.get(row.name)
-        if before is not None and not before.yields_to(row):
+        if before is not None and not yields_to(before, row):
             return None
         row = self._versioned(row)
         if before is not None and before.lives:

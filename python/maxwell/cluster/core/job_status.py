@@ -248,6 +248,21 @@ def has_kept_result(row: JobRow) -> bool:
     return '"result_id":' in row.ending
 
 
+def yields_to(row: JobRow, new: JobRow) -> bool:
+    """Returns whether a job may take a row.
+
+    A task's next job inherits its open bills, and leaves a failure's kept files to a download.
+    """
+    if (
+        new.batch
+        and len({(one.batch, one.home, one.account, one.funds) for one in (row, new)}) == 1
+    ):
+        ended = exit_record_of(row.ending)
+        is_kept = ended and ended.result_id and ended.exit_code != 0
+        row = replace(row, lives=(), folder_at="" if is_kept else row.folder_at)
+    return row.is_replaceable
+
+
 def download_advice(name: str) -> str:
     """Says where the results of a job or batch are, and how to get them."""
     return (

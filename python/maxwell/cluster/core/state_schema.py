@@ -331,12 +331,6 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
         has_results = self.folder_at and self.folder != self.sent
         return self.state == "ended" and not (self.lives or has_results)
 
-    def yields_to(self, new: JobRow) -> bool:
-        """Returns whether a job may take the row. A task's next job inherits its open bills."""
-        payers = {(row.batch, row.home, row.account, row.funds) for row in (self, new)}
-        is_heir = bool(new.batch) and len(payers) == 1
-        return (msgspec.structs.replace(self, lives=()) if is_heir else self).is_replaceable
-
     @property
     def is_settled(self) -> bool:
         """Whether the job has ended, is paid for and has no results left to deliver."""

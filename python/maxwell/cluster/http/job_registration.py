@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.job_status import name_taken_error
+from maxwell.cluster.core.job_status import name_taken_error, yields_to
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
 
@@ -185,7 +185,7 @@ class _PendingRegistration:
 
     def _check_can_settle(self, earlier: JobRow | None) -> None:
         """Raises MX2005 if the name's last job needs a node that is down to finish."""
-        if earlier is None or earlier.yields_to(self._row):
+        if earlier is None or yields_to(earlier, self._row):
             return
         reconciler = self._member.reconciler
         needed = {attempt.node for attempt in earlier.lives if not attempt.used}
