@@ -8,7 +8,8 @@ from simulation.scenario import simulated
 from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
 from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
 
-SLOW = Script((Sleep(12), Write("out{MAXWELL_INDEX}")))
+SLOW = Script((Sleep(12),))
+WRITING = Script((Sleep(12), Write("out{MAXWELL_INDEX}{MAXWELL_TASK_M}")))
 
 
 @pytest.fixture
@@ -23,7 +24,7 @@ def broken(monkeypatch):
         return used_ns
 
     def start(self, job, node, start=Attempt.__init__):
-        job.script = FAIL if node.name in nodes else SLOW
+        job.script = FAIL if node.name in nodes else job.batch.script
         start(self, job, node)
 
     monkeypatch.setattr(Attempt, "run", run_or_fail)
@@ -34,7 +35,7 @@ def broken(monkeypatch):
 async def escalate(world, home, count):
     """Submits tasks that the second step solves. The audit sees each attempt as another job."""
     terms = {"command": ["simulated-program", "j", "{m}"], "escalate": "m=wrong,right"}
-    batch = define(world, home, SLOW, count, parallel=6, **terms)
+    batch = define(world, home, WRITING, count, parallel=6, **terms)
     member = batch.member
 
     def fresh_member(index):
