@@ -370,7 +370,7 @@ class ClusterStore:
         seen = self.last_revision
         info = await self._js.stream_info(STREAM)
         last: int = info.state.last_seq
-        if last < seen and not _is_from_leader(info):
+        if last < seen and not is_from_leader(info):
             raise NatsError  # A replica can lag behind, so `listen` asks again.
         if last < seen or self._has_lost_writes:
             self.last_revision, self._has_lost_writes, self._needs_load = 0, False, True
@@ -438,7 +438,7 @@ def is_clustered(info: StreamInfo) -> bool:
     return info.cluster is not None and bool(info.cluster.name)
 
 
-def _is_from_leader(info: StreamInfo) -> bool:
+def is_from_leader(info: StreamInfo) -> bool:
     """Returns whether the leader answered. During an election, any replica can."""
     group = info.cluster
     if group is None or not group.replicas:

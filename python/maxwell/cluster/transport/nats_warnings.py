@@ -107,6 +107,8 @@ class NatsWarnings:
         if self._servers:
             queue = await js.stream_info(work_queue.STREAM)
             consumer = await js.consumer_info(work_queue.STREAM, work_queue.CONSUMER)
+            if not all(map(jetstream.is_from_leader, (info, queue, consumer))):
+                raise NatsError  # During an election, no server knows the replicas' state.
             warnings += self._lagging([info.cluster, queue.cluster, consumer.cluster])
         self._report(warnings)
 
