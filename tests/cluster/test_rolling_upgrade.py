@@ -71,11 +71,12 @@ class Deployment:
             node._argv = [OLD_FLAGS.get(word, word) for word in node._argv]
         node.start()
         self.stack.callback(node.stop)
-        node.await_joined()
+        await_true(f"{name} is ready", node.is_ready)
 
     def await_versions(self, versions):
         def is_seen_by(node):
-            up = {name: row.version for name, row in node.nodes().items() if row.state == "up"}
+            states = ("up", "draining")  # Since 0.3.0, a drain outlasts a restart.
+            up = {name: row.version for name, row in node.nodes().items() if row.state in states}
             return versions.items() <= up.items()
 
         await_true(f"all see {versions}", lambda: all(map(is_seen_by, self.nodes.values())))

@@ -141,3 +141,17 @@ async def test_no_retry_is_advised_for_a_batch_that_was_pinned_to_a_lost_node(wo
     hint = retry_hint(await world.status(batch, b))
     assert "maxwell retry" not in hint
     assert "--carry" in hint
+
+
+@simulated
+async def test_retry_repeats_a_task_that_failed_after_leaving_a_silent_node(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, Script((CALL, CALL), exit_codes=(1, 1)), 1, restart="lost")
+    async with drained(a):
+        await world.send(batch)
+        await world.until(lambda: running(world))
+    b.destroy()
+    await world.wait(batch)
+    batch.scripts = {1: Script((CALL,))}
+    assert (await retry(batch, a)).batch.failures == {}
+    await assert_one_bill(batch, a)
