@@ -3,14 +3,18 @@
 It simulates time, NATS, storage faults and the running of jobs: a job is a script that computes,
 sleeps and calls models. VMs, GPUs, heat, rewards and the auction are not simulated.
 
+Half of the seeds run an evaluation (`evaluation.py`): a task list that writes files and calls a
+provider that declines some calls, under limits that bind. The others mix jobs, grants and requests.
 A seed decides the configuration, the jobs and the faults: crashes, also around a commit, power
 cuts, pauses, full disks, clock steps, partitions, lost and late messages, NATS outages and
 rollbacks, and the loss of a machine. Rollbacks are combined only with faults that keep the nodes'
-caches. Odd seeds use default options. CI runs seeds 1 to 29, and the slow tests up to 100.
+caches. Odd seeds use default options. `test_seeds.py` has CI's seeds, and faults that they must
+catch; run its slow tests after changing what seeds draw.
 
 `audit.py` has the invariants, which compare Maxwell's ledgers and answers with what each script
-really did. They are checked at every step. Once the faults stop, every job must end, requests must
-succeed and the records must pass `maxwell audit`.
+really did. They are checked at every step. Once the faults stop, every job must end before any
+`node rm`, one retry must complete a task list, requests must succeed and the records must pass
+`maxwell audit`. `reports.py` then checks every bill, file and log that users can see.
 
 A scenario runs under the same invariants, and prints its trace if it fails:
 

@@ -74,19 +74,22 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m simulation", description=__doc__)
     parser.add_argument("seeds", type=parse_seeds)
     parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--exit-first", action="store_true", help="stop at the first failure")
     arguments = parser.parse_args()
     if sys.flags.hash_randomization or os.environ.get("PYTHONHASHSEED", "0") != "0":
         # The order of sets of strings must be the same in every process.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
     gc.freeze()
-    digest, failed, count = hashlib.sha256(), [], len(arguments.seeds)
+    digests, failed, count = [], [], len(arguments.seeds)
     totals, faults = Counter(), Counter()
     for outcome in outcomes(arguments.seeds, arguments.workers):
-        digest.update(outcome.digest.encode())
+        digests.append(outcome.digest)
         totals, faults = totals + outcome.totals, faults + outcome.faults
         if outcome.failure:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed} failed: {outcome.failure}", flush=True)
+            if arguments.exit_first:
+                return True
     print(
         f"per seed: {totals['jobs'] / count:.1f} jobs, {totals['attempts'] / count:.1f} attempts, "
         f"{totals['calls'] / count:.1f} model calls, {totals['faults'] / count:.1f} faults, "
@@ -96,7 +99,7 @@ def main():
     if failed:
         print(f"failed seeds: {','.join(map(str, failed))}; trace: make simulate SEEDS={failed[0]}")
     print(f"seeds: {count - len(failed)} passed, {len(failed)} failed")
-    print(f"trace hash: {digest.hexdigest()}")
+    print(f"trace hash: {hashlib.sha256(''.join(sorted(digests)).encode()).hexdigest()}")
     return bool(failed)
 
 

@@ -1,10 +1,14 @@
 """The invariants. They compare Maxwell's state and answers with what really happened."""
 
 import re
+import zlib
 from collections import Counter, defaultdict
+
+import msgspec
 
 from maxwell.audit.run import audit_folder
 from maxwell.cluster.core import row_versions
+from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.daemon.main_loop import OPENING_S, PROCESSES_MAX
 from maxwell.errors import InternalError
@@ -33,7 +37,9 @@ class Audit:
         self._daily_invoices = Counter()
         self._fences, self._shares, self._stored_costs = {}, set(), Counter()
         self._offers, self._reservations = defaultdict(dict), {}
-        self._issued = Counter()
+        self._issued, self._heads = Counter(), {}
+        self.rows = {}
+        """The latest stored row of each name."""
         self._consumed_max, self._spent_max = Counter(), Counter()
         """The latest upper bounds. They only grow, so most steps need not compute them."""
 
@@ -168,6 +174,17 @@ class Audit:
             lambda: f"{attempt} started after {len(counted)} failures",
         )
 
+    def on_directory(self, attempt, directory):
+        """Checks that a carried task starts with its input, and without other tasks' changes."""
+        batch = attempt.job.batch
+        if batch and batch.folder and batch.kind == "carried":
+            found = {path.stem for path in directory.iterdir()} - {f"t{attempt.job.index}"}
+            self._require(
+                "input" in found and (batch.retries or len(found) == 1),
+                "carried directory",
+                lambda: f"{attempt} starts with {sorted(found)}",
+            )
+
     def on_run(self, attempt):
         """Checks an attempt that is about to get CPU time."""
         job = attempt.job
@@ -205,19 +222,8 @@ class Audit:
 
     def on_call(self, attempt):
         """Checks the provider's invoice, which has just grown."""
-        job, price = attempt.job, attempt.calls[-1].price.cost_microusd
-        invoices = [("spend limit", job.name, job.invoice_microusd, job.spend_max_microusd)]
-        if (grant := job.grant) is not None:
-            jobs = (other for other in self._world.all_jobs() if other.grant is grant)
-            invoice = sum(other.invoice_microusd for other in jobs)
-            invoices.append(("spend limit", "a grant", invoice, grant.cost_microusd))
-        if job.batch is not None and (limit := job.total_spend_max_microusd) is not None:
-            invoice = sum(other.invoice_microusd for other in job.batch.members.values())
-            invoices.append(("batch total", job.batch.name, invoice, limit))
-        if (limit := self._daily_limits.get((job.home, job.account))) is not None:
-            key = job.home, job.account, (self._world.unix_s + self._world.loop.time()) // DAY_S
-            self._daily_invoices[key] += price
-            invoices.append(("daily limit", job.account, self._daily_invoices[key], limit))
+        job = attempt.job
+        self._daily_invoices[self._today(job)] += attempt.calls[-1].price.cost_microusd
         stored = self._stored_costs.get(job.name)
         if stored is not None and job.restart != "never" and job.spend_max_microusd:
             self._require(
@@ -225,16 +231,61 @@ class Audit:
                 "spend limit",
                 lambda: f"{attempt} made a call that a restart on another node would not count",
             )
-        for kind, name, invoice, limit in invoices:
-            if limit is not None and invoice > limit:
+        for kind, name, jobs, invoice, limit in self._limits(job):
+            if limit is None:
+                continue
+            if invoice > limit:
                 self._world.fail(kind, f"{name} was invoiced {invoice:,} microUSD of {limit:,}")
+            most = invoice + sum(
+                a.margin_microusd for one in jobs for a in one.attempts if a.is_running
+            )
+            if most > limit and self._world.has_fixed_limits:
+                self._world.fail(kind, f"{name} could be invoiced {most:,} microUSD of {limit:,}")
+
+    def on_refusal(self, attempt, call):
+        """Checks that some limit had no room for a call, unless a fault may have withheld it."""
+        job, world = attempt.job, self._world
+        has_energy_limit = job.grant or job.energy_max_uj or job.home.config.budget_uj
+        if world.has_fixed_limits and world.is_calm and not has_energy_limit:
+            left = [limit - spent for *_, spent, limit in self._limits(job) if limit is not None]
+            self._require(
+                any(microusd < call.bound.cost_microusd for microusd in left),
+                "needless refusal",
+                lambda: f"{attempt} needed {call.bound}, and its limits had {left} microUSD left",
+            )
+
+    def _today(self, job):
+        return job.home, job.account, (self._world.unix_s + self._world.loop.time()) // DAY_S
+
+    def _limits(self, job):
+        """Returns the kind, owner, jobs, invoice and amount of each dollar limit on a job."""
+        invoices = [("spend limit", job.name, [job], job.invoice_microusd, job.spend_max_microusd)]
+        if (grant := job.grant) is not None:
+            jobs = [other for other in self._world.all_jobs() if other.grant is grant]
+            invoice = sum(other.invoice_microusd for other in jobs)
+            invoices.append(("spend limit", "a grant", jobs, invoice, grant.cost_microusd))
+        if job.batch is not None and (limit := job.total_spend_max_microusd) is not None:
+            invoice = sum(other.invoice_microusd for other in job.batch.members.values())
+            invoices.append(
+                ("batch total", job.batch.name, job.batch.members.values(), invoice, limit)
+            )
+        if (limit := self._daily_limits.get((job.home, job.account))) is not None:
+            invoice = self._daily_invoices[self._today(job)]
+            payer = job.home, job.account
+            jobs = [one for one in self._world.all_jobs() if (one.home, one.account) == payer]
+            invoices.append(("daily limit", job.account, jobs, invoice, limit))
+        return invoices
 
     def on_store(self, subject, data, sender):
         """Checks a job's new row, and returns its summary for the trace."""
+        if data and subject.rpartition(".")[0] == f"{SUBJECTS}ledger":
+            return self._check_head(subject, data)
         if not (data and subject.startswith(f"{SUBJECTS}job.")):
             return ""
         row = row_versions.decode_job(data)
-        job = next((job for job in self._world.all_jobs() if job.name == row.name), None)
+        self.rows[row.name] = row
+        named = (job for job in self._world.all_jobs() if job.name == row.name)
+        job = next((job for job in named if job.row_id in (None, row.id)), None)
         if job is not None:
             is_claim = row.state == "reserved" and row.fence > job.stored_fence
             self._require(
@@ -258,6 +309,22 @@ class Audit:
             self._check_row(row, sender)
         lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]
         return f": {row.state} on {row.node} fence {row.fence} pid {row.pid} {row.grants} {lives}"
+
+    def _check_head(self, subject, data):
+        """Checks that each term of a ledger has one holder, and that terms only grow."""
+        head = msgspec.msgpack.decode(zlib.decompress(data), type=Head)
+        last = self._heads.get((subject, head.lineage), head)
+        is_same = head.holder in ("", last.holder) or (head.is_home and last.is_home)
+        self._require(
+            head.term > last.term
+            or (head.term == last.term and is_same)
+            or self._world.nats.has_rolled_back,
+            "one holder in a term",
+            lambda: f"{last.holder} had term {last.term}, and {head.holder} has term {head.term}",
+        )
+        if head.holder:
+            self._heads[subject, head.lineage] = head
+        return f": held by {head.holder} in term {head.term}"
 
     def _check_row(self, row, sender):
         self._stored_costs[row.name] = total(row.usage.models).cost_microusd
@@ -320,8 +387,7 @@ class Audit:
 
     def on_final_status(self, job, status):
         """Checks the status of a job or batch, once no fault can change it."""
-        is_pinned = job.kind == "command" or job.grant is not None
-        if job.home.is_destroyed and (is_pinned or status.outcome == "lost"):
+        if job.home.is_destroyed and (job.is_pinned or status.outcome == "lost"):
             return
         if job.is_batch:
             batch = status.batch

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from maxwell.records.limit_pairs import UNLIMITED_UJ
+from simulation.machine.programs import Call
 
 PREMIUM_CREDITS_MAX = 3_000
 """For one call at the highest automatic bid."""
@@ -32,12 +33,8 @@ def consumed(attempt):
     return _local(attempt) + calls
 
 
-def _is_pinned(job):
-    return job.kind == "command" or job.grant is not None
-
-
 def _is_remote(attempt):
-    return attempt.node is not attempt.job.home and not _is_pinned(attempt.job)
+    return attempt.node is not attempt.job.home and not attempt.job.is_pinned
 
 
 def _local(attempt):
@@ -97,9 +94,25 @@ def removed(attempt):
 def invoice(attempt):
     """Returns the micro-dollars that the report must have for an attempt."""
     job, price = attempt.job, sum(call.price.cost_microusd for call in attempt.calls)
-    # Only the calls of cluster jobs are certain to be stored before they are sent.
-    may_be_lost = _is_pinned(job) and (attempt.has_crashed or attempt.node.is_destroyed)
+    # A pinned job's call is stored before it is sent only under a limit, and only on its node.
+    is_unsaved = attempt.has_crashed and not (
+        job.spend_max_microusd or job.total_spend_max_microusd
+    )
+    may_be_lost = job.is_pinned and (is_unsaved or attempt.node.is_destroyed)
     return Bounds(0 if may_be_lost else price, price)
+
+
+def unconfirmed_max(attempt, *, is_replaced=False):
+    """Returns the micro-dollars that may stay unconfirmed: those of a crashed attempt's last calls.
+
+    One call may have been in flight, and the cost of the previous one still on its way.
+    """
+    if not (
+        is_replaced or attempt.has_crashed or attempt.has_lost_cell or attempt.node.is_destroyed
+    ):
+        return 0
+    bounds = [step.bound for step in attempt.job.script.steps if isinstance(step, Call)]
+    return sum(bound.cost_microusd for bound in bounds[: attempt.asked][-2:])
 
 
 def total(amounts):

@@ -7,6 +7,7 @@ from maxwell.api.daily_usage import AccountDay
 from maxwell.api.missing_nodes import MISSING_NODES_HEADER
 from maxwell.api.node_address import Address
 from maxwell.client import requests
+from maxwell.client.aio import AsyncProcess
 from maxwell.cluster import node_api_models
 from maxwell.errors import MaxwellError
 from maxwell.records.task_results import Task
@@ -78,6 +79,16 @@ class Client:
         lines = await self.get(requests.tasks_path(batch), grant=grant)
         return requests.decoder_of(Task).decode_lines(lines)
 
+    async def chunks(self, path):
+        yield await self.get(path)
+
+    def on_warning(self, text):
+        self._node.note(f"the client warns: {text}")
+
+    async def download(self, name, directory):
+        """Runs the real client's `wait --download`."""
+        await AsyncProcess(self, name).download(directory)
+
     async def accounts(self):
         return {account.name: account for account in await self.ask(requests.accounts())}
 
@@ -87,11 +98,11 @@ class Client:
     async def nodes(self):
         return {node.name: node for node in await self.ask(node_api_models.nodes())}
 
-    async def drain(self, *, on=True):
+    async def drain(self, *, on=True, **terms):
         drained = self._node.world.audit.drained
         if not on:
             drained.discard(self._node.name)
-        status = await self.ask(node_api_models.drain(self._node.name, on=on))
+        status = await self.ask(node_api_models.drain(self._node.name, on=on, **terms))
         if on:
             drained.add(self._node.name)
         return status

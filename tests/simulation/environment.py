@@ -1,6 +1,7 @@
 """Makes this process a reproducible place for simulated nodes, and restores it afterwards."""
 
 import gc
+import itertools
 import logging
 import os
 import random
@@ -65,6 +66,7 @@ def isolated(seed, loop, on_log):
         for change in (
             patch.dict(os.environ, variables, clear=True),
             patch.object(tempfile, "tempdir", str(root)),
+            patch.object(tempfile, "_name_sequence", (f"{n:08}" for n in itertools.count())),
             patch.object(os, "urandom", entropy.randbytes),
             patch.object(random, "_urandom", entropy.randbytes),
             patch.object(sys, "stderr", log),

@@ -1,7 +1,7 @@
 """The true history of each submitted job, against which Maxwell's answers are checked."""
 
 from maxwell.api.models import Submission
-from maxwell.config.batches import member_name
+from maxwell.config.batches import INDEX_VARIABLE, member_name
 from maxwell.units import parse_cost_microusd, parse_energy_uj
 
 PROVIDER_KEY = {"OPENAI_API_KEY": "sk-simulated"}
@@ -30,7 +30,11 @@ class Job:
         open_resumes: the number of the others.
         scripts: replaces `script` for some jobs of a batch, by index.
         members: the jobs of a batch that have started, by index.
+        folder: the directory that it is submitted from, if not the shared one.
+        row_id: the ID of its row in NATS, if other jobs may have had its name.
     """
+
+    folder = row_id = None
 
     def __init__(self, name, script, home, kind, options, grant=None, batch=None):
         self.name, self.script, self.home, self.kind = name, script, home, kind
@@ -44,6 +48,13 @@ class Job:
         self.resumes = self.open_resumes = 0
         self.has_stored_success, self.stored_fence = False, 0
         self.token = grant.token if grant else ""
+
+    def __str__(self):
+        return self.name
+
+    @property
+    def is_pinned(self):
+        return self.kind == "command" or self.grant is not None or not self.home.is_member
 
     @property
     def is_batch(self):
@@ -69,6 +80,13 @@ class Job:
         """The provider's charges for the job's calls."""
         return sum(call.price.cost_microusd for attempt in self.attempts for call in attempt.calls)
 
+    def script_on(self, node):
+        return self.script
+
+    def member_with(self, environ):
+        """Returns the job of a batch whose program has these variables."""
+        return self.member(int(environ[INDEX_VARIABLE]))
+
     def member(self, index):
         if index not in self.members:
             name = member_name(self.name, index)
@@ -80,6 +98,8 @@ class Job:
                 self.grant,
             )
             self.members[index] = Job(name, *settings, batch=self)
+            if row := self.home.world.audit.rows.get(name):
+                self.members[index].stored_fence = row.fence
         return self.members[index]
 
     def submission(self, folder):
@@ -93,7 +113,7 @@ class Job:
             has_default_parallel=options.pop("has_default_parallel", False),
             tasks=options.pop("tasks", None),
             process={"name": self.name, **program, **options},
-            folder=str(folder),
+            folder=str(self.folder or folder),
             carry=self.kind == "carried",
         )
 

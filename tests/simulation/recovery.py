@@ -16,6 +16,11 @@ HANDOVER_S = 2
 
 async def recover(world):
     """Ends all faults, starts every node that can start, and removes the others."""
+    await end_faults(world)
+    await remove_lost(world)
+
+
+async def end_faults(world):
     world.note("the faults have stopped")
     world.nats.clear_faults()
     nodes = world.survivors
@@ -24,6 +29,10 @@ async def recover(world):
     await asyncio.sleep(DETECTION_S)
     await asyncio.gather(*(_rejoin(world, node) for node in nodes))
     await asyncio.sleep(HANDOVER_S)
+
+
+async def remove_lost(world):
+    nodes = world.survivors
     for lost in world.nodes.values():
         if all(node.name != lost.name for node in nodes):
             await eventually(world, f"{lost.name} is removed", _remove, nodes[0], lost)
@@ -38,6 +47,20 @@ async def _rejoin(world, node):
     if node.is_member:
         await eventually(world, f"{node.name} has a lease", node.client.has_lease, interval_s=0.2)
         await eventually(world, f"{node.name} takes jobs", lambda: node.client.drain(on=False))
+
+
+async def finish_without_lost(world):
+    """Checks that the survivors finish their work while destroyed nodes are still members."""
+
+    async def has_finished():
+        await _resume_jobs(world)
+        for node in world.survivors:
+            listed = await node.client.ask(requests.processes())
+            if any(one.outcome is None and one.state != "unknown" for one in listed):
+                return False
+        return True
+
+    await eventually(world, "every job ends before any removal", has_finished)
 
 
 async def settle(world):
@@ -78,10 +101,15 @@ async def _unfinished(world):
     return text
 
 
-async def _have_jobs_ended(world, nodes):
+async def _resume_jobs(world):
+    nodes = world.survivors
     for job in world.jobs.values():
         if job.is_pause_sent and not job.is_over:  # Even a pause that failed may take effect.
             await attempted(world.resume(job, nodes[0] if job.home.is_destroyed else job.home))
+
+
+async def _have_jobs_ended(world, nodes):
+    await _resume_jobs(world)
     if any(node.daemon.engine.processes.current for node in nodes):
         return False
     for job in world.jobs.values():

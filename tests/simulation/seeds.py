@@ -6,35 +6,40 @@ from maxwell.client import requests
 from maxwell.errors import MaxwellError
 from simulation import faults
 from simulation.client import NoReplyError
+from simulation.evaluation import evaluate
 from simulation.machine.programs import Compute, Script
-from simulation.recovery import close_books, eventually, recover, settle
+from simulation.recovery import (
+    close_books,
+    end_faults,
+    eventually,
+    finish_without_lost,
+    remove_lost,
+    settle,
+)
+from simulation.reports import check_reports
 from simulation.workload import Workload
 from simulation.world import MIDDAY_S, J, attempted
-
-TAKEOVER_S = 35
-MOMENTS = (
-    r"(\w) stores \S+ at \d+: waiting",
-    r"(\w) stores \S+ at \d+: reserved",
-    r"(\w) stores \S+\.ledger\.",
-    r"on (\w) starts",
-    r"on (\w) calls a model",
-    r"on (\w) ends",
-)
-"""Events in the trace that open a short window for a fault, and the nodes that they concern."""
 
 
 async def run_seed(world):
     """Runs everything that `world.seed` decides."""
-    nodes, accounts = await _set_up(world)
-    await _disturb(world, nodes, Workload(world, accounts))
-    await recover(world)
+    world.has_fixed_limits, accounts = True, {}
+    if world.seed % 4 < 2:
+        await evaluate(world, (world.seed + 1) // 2)
+    else:
+        nodes, accounts = await _set_up(world)
+        await _disturb(world, nodes, Workload(world, accounts))
+        await end_faults(world)
+        await finish_without_lost(world)
+        await remove_lost(world)
     await settle(world)
+    await check_reports(world)
     await _serve_again(world, accounts)
     await close_books(world)
 
 
 async def _set_up(world):
-    rng = world.rng
+    rng = world.plan
     size = rng.choice((1, 2, 2, 2, 2, 3, 3, 3, 4))
     supply = rng.choice([{}, {"power": "40 W"}, {"budget": "100 kJ"}, {"budget": "100 kJ"}])
     if world.seed % 2:
@@ -62,53 +67,29 @@ async def _set_up(world):
     return nodes, accounts
 
 
-def _fault_kinds(world, nodes):
-    """Returns a few kinds of fault. Few kinds at a time reach deeper states than all at once."""
-    rng = world.rng
-    if len(nodes) == 1:
-        return rng.sample(faults.OF_MACHINES, rng.randint(1, 4))
-    if rng.random() < 0.1:
-        # NATS and the nodes' caches are the only copies of a row, so one of them must be whole.
-        return [faults.rollback, rng.choice(faults.HARMLESS)]
-    kinds = (*faults.OF_MACHINES, *faults.OF_LINKS, *faults.OF_LINKS, *faults.OF_NATS)
-    return rng.sample(kinds, rng.randint(1, 4))
-
-
 async def _disturb(world, nodes, workload):
     """Sends requests and injects faults, often within milliseconds of an event."""
-    rng, kinds = world.rng, _fault_kinds(world, nodes)
+    rng, kinds = world.plan, faults.draw_kinds(world, nodes)
     homes = nodes[: rng.choice((1, 1, len(nodes)))]
-    may_destroy = len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.1
+    may_destroy = len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.3
     async with asyncio.TaskGroup() as tasks:
         for _ in range(rng.randint(2, 4)):
             home = rng.choice(homes)
             for _ in range(rng.randint(1, 5)):
                 tasks.create_task(workload.submit(workload.define_job(home)))
                 await asyncio.sleep(rng.choice((0, 0.01, 0.3)))
-            node = await _await_moment(world) or rng.choice((home, rng.choice(nodes)))
+            node = await faults.await_moment(world) or rng.choice((home, rng.choice(nodes)))
             if may_destroy and rng.random() < 0.5:
                 may_destroy = False
-                world.counts["destroyed node"] += 1
-                node.destroy()
+                faults.destroy(node)
             else:
                 duration_s = rng.choice((2, 8, 28, 40)) * rng.uniform(0.8, 1.2)
-                tasks.create_task(_inject(rng.choice(kinds), node, duration_s))
+                tasks.create_task(faults.inject(rng.choice(kinds), node, duration_s))
             for _ in range(rng.randint(0, 3)):
                 await asyncio.sleep(rng.expovariate(1))
                 tasks.create_task(workload.act())
         if len(nodes) > 1 and faults.rollback not in kinds and rng.random() < 0.25:
             await rng.choice((_take_over, _take_over, _time_out))(world, homes[0], workload)
-
-
-async def _await_moment(world):
-    """Waits for the time of the next fault. Returns the node that it should hit, if any."""
-    rng = world.rng
-    if rng.random() < 0.5:
-        await asyncio.sleep(rng.choice((0.03, 0.03, 1, 3)) * rng.random())
-        return None
-    match = await world.next_note(rng.choice(MOMENTS), timeout_s=3)
-    await asyncio.sleep(rng.choice((0, 0.003)) * rng.random())
-    return match and world.nodes[match[1]]
 
 
 async def _take_over(world, home, workload):
@@ -118,10 +99,10 @@ async def _take_over(world, home, workload):
         await workload.submit(workload.define_job(home))
     await workload.start_long_job(home)
     await world.next_note(rf"on [^{home.name}] ends", timeout_s=5)
-    await asyncio.sleep(world.rng.random())
+    await asyncio.sleep(world.plan.random())
     if not home.is_destroyed:
         kinds = (faults.crash, faults.partition, faults.api_crash)
-        await _inject(world.rng.choice(kinds), home, TAKEOVER_S)
+        await faults.inject(world.plan.choice(kinds), home, faults.TAKEOVER_S)
 
 
 async def _time_out(world, home, workload):
@@ -130,25 +111,15 @@ async def _time_out(world, home, workload):
     await asyncio.sleep(1)
     submission = asyncio.create_task(workload.start_long_job(home))
     await world.next_note(rf"{home.name} stores \S+\.ledger\.", timeout_s=3)
-    await _inject(world.rng.choice((faults.stuck_messages, faults.no_quorum)), home, TAKEOVER_S)
+    await faults.inject(
+        world.plan.choice((faults.stuck_messages, faults.no_quorum)), home, faults.TAKEOVER_S
+    )
     await submission
-
-
-async def _inject(fault, node, duration_s):
-    world = node.world
-    world.counts[fault.__name__.replace("_", " ")] += 1
-    node.note(f"FAULT {fault.__name__} for {duration_s:.1f} s")
-    if fault not in faults.HARMLESS:
-        is_local = fault in (*faults.OF_MACHINES, *faults.OF_LINKS)
-        for affected in (node,) if is_local else world.nodes.values():
-            affected.has_had_faults = True
-    await fault(node, duration_s)
-    node.note(f"END of {fault.__name__}")
 
 
 async def _serve_again(world, accounts):
     """Checks that valid requests succeed at the first try, even just after a planned absence."""
-    rng, nodes = world.rng, world.survivors
+    rng, nodes = world.plan, world.survivors
     node = rng.choice(nodes)
     try:
         if len(nodes) > 1 and rng.random() < 0.3:

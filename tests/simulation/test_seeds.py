@@ -1,7 +1,8 @@
-"""The fixed seeds that CI runs, and their reproducibility."""
+"""The fixed seeds that CI runs, the faults that they catch, and their reproducibility."""
 
 import argparse
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,32 +14,61 @@ from simulation.machine.programs import Compute, Script
 from simulation.world import ViolationError, World
 
 TESTS = Path(__file__).resolve().parents[1]
+SOURCE = TESTS.parent / "python"
+CI_SEEDS = ("1-2", "3-8", "9-14", "15-20")
+PLANTED_FAULTS = {
+    "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
+    "recovery": ("recovery.py", " prior=prior,", " prior=row.prior,"),
+    "term": ("holdings.py", "term=head.term + 1,", "term=head.term,"),
+    "merge": ("merge.py", "=our + max(0, their - old)", "=max(our, their)"),
+    "total": ("batch_totals.py", "held = self._held_remotely[batch] + ", "held = "),
+    "backoff": ("call_queue.py", "not_before_ns == due_ns", "not_before_ns < due_ns"),
+}
+"""The name of a source file, some of its text, and a wrong replacement."""
 
 
-def simulate(seeds, **variables):
-    environ = os.environ | {"PYTHONPATH": f"{TESTS.parent / 'python'}:{TESTS}", **variables}
-    command = [sys.executable, "-m", "simulation", seeds, "--workers", "1"]
+def simulate(*arguments, source=SOURCE, **variables):
+    environ = os.environ | {"PYTHONPATH": f"{source}:{TESTS}", **variables}
+    command = [sys.executable, "-m", "simulation", *arguments, "--workers", "1"]
     return subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(
-    ("first", "last"),
+    "seeds",
     [
-        (1, 2),
-        *(pytest.param(n, n + 8, marks=pytest.mark.extended) for n in (3, 12, 21)),
-        pytest.param(30, 100, marks=pytest.mark.slow),
+        CI_SEEDS[0],
+        *(pytest.param(seeds, marks=pytest.mark.extended) for seeds in CI_SEEDS[1:]),
+        *(pytest.param(f"{n}-{n + 19}", marks=pytest.mark.slow) for n in range(21, 100, 20)),
     ],
 )
-def test_fixed_seeds_keep_the_invariants(first, last):
-    run = simulate(f"{first}-{last}")
+def test_fixed_seeds_keep_the_invariants(seeds):
+    run = simulate(seeds)
     assert run.returncode == 0, run.stdout + run.stderr
-    assert f"seeds: {last - first + 1} passed, 0 failed" in run.stdout
+    assert f"seeds: {len(parse_seeds(seeds))} passed, 0 failed" in run.stdout
 
 
-@pytest.mark.extended
-def test_seeds_have_the_same_traces_in_every_process():
-    seeds = "2-4"
-    first, second = (simulate(seeds, PYTHONHASHSEED=value) for value in ("0", "random"))
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", PLANTED_FAULTS)
+def test_fixed_seeds_catch_a_planted_fault(fault, tmp_path):
+    name, right, wrong = PLANTED_FAULTS[fault]
+    shutil.copytree(SOURCE, source := tmp_path / "python", symlinks=True)
+    (path,) = (path for path in source.rglob(name) if path.read_text().count(right) == 1)
+    path.write_text(path.read_text().replace(right, wrong))
+    run = simulate(",".join(CI_SEEDS), "--exit-first", source=source)
+    assert run.stdout.startswith("seed "), run.stdout + run.stderr
+    assert simulate(run.stdout.split()[1]).returncode == 0, "the seed fails without the fault too"
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param((3, 4), marks=pytest.mark.extended),
+        pytest.param(range(5, 21), marks=pytest.mark.slow),
+    ],
+)
+def test_seeds_have_the_same_traces_in_any_process_and_order(seeds):
+    first = simulate(",".join(map(str, seeds)), PYTHONHASHSEED="0")
+    second = simulate(",".join(map(str, reversed(seeds))), PYTHONHASHSEED="random")
     assert first.stdout.splitlines()[-1].startswith("trace hash: ")
     assert first.stdout == second.stdout
 

@@ -16,6 +16,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
     Timers with equal deadlines fire in the order of their creation.
     """
 
+    get_debug = staticmethod(bool)
+    """Always false. Every handle and future calls it, and a builtin is faster than a method."""
+
     def __init__(self):
         super().__init__()
         self._now = 0.0
@@ -24,6 +27,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def time(self):
         return self._now
+
+    def call_soon(self, callback, *args, context=None):
+        self._check_closed()
+        self._ready.append(handle := asyncio.Handle(callback, args, self, context))
+        return handle
 
     def call_at(self, when, callback, *args, context=None):
         self._check_closed()

@@ -4,8 +4,19 @@ import asyncio
 
 from maxwell.client import requests
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Compute, Script, Sleep
+from simulation.machine.programs import Call, Compute, Script, Sleep, Write
 from simulation.world import attempted
+
+
+def draw_call(rng, unit_uj, duration_s, *, slots=0, declined_share=0.1, margin_microusd=10_000):
+    """Returns a call that costs up to 2 cents and 20 times `unit_uj`, and reserves more."""
+    price = Amount(rng.randint(1, 20) * unit_uj, rng.randint(1, 20) * 1_000)
+    share = price + Amount(unit_uj, margin_microusd // 5) if price.cost_microusd % 2_000 else None
+    answers = ()
+    if rng.random() < declined_share:
+        answers = rng.choice((("limited",), ("overloaded",), ("limited", "limited")))
+    bound = price + Amount(5 * unit_uj, margin_microusd)
+    return Call(price, bound, duration_s, share, slots, answers=answers)
 
 
 class Workload:
@@ -17,22 +28,21 @@ class Workload:
     """
 
     def __init__(self, world, accounts):
-        self._world, self._rng, self._accounts = world, world.rng, accounts
+        self._world, self._rng, self._accounts = world, world.plan, accounts
 
     def _any_node(self):
         return self._rng.choice(list(self._world.nodes.values()))
 
-    def _script(self, *, may_call):
+    def _script(self, path, *, may_call):
         rng, steps = self._rng, []
         for _ in range(rng.randint(1, 3)):
             steps.append(Compute(rng.choice((0.1, 0.2, 0.5, 1.0))))
             if rng.random() < 0.4:
                 steps.append(Sleep(rng.choice((0.3, 1.0, 4.0))))
             if may_call and rng.random() < 0.6:
-                price = Amount(rng.randint(1, 20) * 100_000, rng.randint(1, 20) * 1_000)
-                share = price + Amount(100_000, 2_000) if price.cost_microusd % 2_000 else None
-                bound = price + Amount(500_000, 10_000)
-                steps.append(Call(price, bound, rng.uniform(0.1, 2), share, slots=1))
+                steps.append(draw_call(rng, 100_000, rng.uniform(0.1, 2), slots=1))
+        if may_call and rng.random() < 0.5:
+            steps.insert(rng.randint(0, len(steps)), Write(path))
         exit_codes = rng.choice([(0,), (0,), (0,), (1, 0), (1,)])
         return Script(tuple(steps), exit_codes, ignores_sigterm=rng.random() < 0.2)
 
@@ -57,8 +67,9 @@ class Workload:
             options |= self._limits(kind, options)
         elif kind != "module" and rng.random() < 0.6:
             options["spend_max"] = rng.choice(("0.03 USD", "0.05 USD", "1 USD"))
-        script = self._script(may_call=kind != "module")
         name = f"job{len(world.jobs) + 1}"
+        path = name + "-{MAXWELL_INDEX}" * ("count" in options)
+        script = self._script(path, may_call=kind != "module")
         return world.define(home, name, script, kind=kind, grant=grant, **options)
 
     def _limits(self, kind, options):

@@ -14,7 +14,6 @@ from collections import Counter
 from maxwell.api.models import NewAccount, NewGrant
 from maxwell.client import requests
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
-from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.errors import MaxwellError
 from simulation.audit import Audit
 from simulation.client import NoReplyError
@@ -49,6 +48,8 @@ class World:
         on_note: called with each line of the trace.
 
     Attributes:
+        rng: draws the timing of machines and of the network.
+        plan: draws a seed's jobs and faults, which therefore survive most changes to Maxwell.
         trace: what happened, and when.
         store_listeners: called with the subject and data of each message that NATS stores.
     """
@@ -57,12 +58,15 @@ class World:
 
     def __init__(self, seed=0, *, on_note=None):
         self.seed, self.rng = seed, random.Random(seed)
+        self.plan = random.Random(f"plan {seed}")
         self.loop = ProcessLoop()
         self.unix_s = MIDDAY_S
         self.nodes, self.jobs, self.grants = {}, {}, []
         self.trace, self.counts = [], Counter()
         self.store_listeners = []
         self.env_key_file = ""
+        self.has_fixed_limits = False
+        """Whether `audit` knows every dollar limit, and so can judge refusals."""
         self.dollar_accounts = set()
         self.audit = Audit(self)
         self.root = self.nats = self._main = self._violation = None
@@ -172,6 +176,11 @@ class World:
     def survivors(self):
         return [node for node in self.nodes.values() if not node.is_destroyed]
 
+    @property
+    def is_calm(self):
+        """Whether no fault has been injected so far."""
+        return not (self.counts or any(node.has_had_faults for node in self.nodes.values()))
+
     async def cluster(self, *names, **settings):
         """Starts nodes with the same settings, and returns them once all have joined."""
         nodes = [self.add_node(name, **settings) for name in names]
@@ -193,7 +202,7 @@ class World:
 
     def job_of(self, key, environ):
         job = self.jobs[key]
-        return job.member(int(environ[INDEX_VARIABLE])) if job.is_batch else job
+        return job.member_with(environ) if job.is_batch else job
 
     def all_jobs(self):
         """Yields every job that is not a batch, and the started jobs of batches."""

@@ -155,6 +155,7 @@ class ScriptedCells(CellPool):
         for job in [job for job in self._jobs.values() if job.cell is cell]:
             del self._jobs[job.slot.pid]
             self._exited.append(job.attempt)
+            job.attempt.has_lost_cell = True
             if job.supervisor is None:
                 self._node.end(job.attempt, "its cell crashed")
         self._node.wake()
@@ -291,7 +292,7 @@ class ScriptedCells(CellPool):
         slot.energy_uj += energy_uj
         if attempt.exit_code is None:
             return
-        output = f"{attempt}\n".encode()
+        output = attempt.output = f"{attempt}\n".encode()
         if supervisor is not None:
             supervisor.exit(attempt.exit_code, output)
         else:

@@ -7,10 +7,12 @@ from msgspec.structs import replace
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from maxwell.gateway.shared.billing_ipc import Close, Closed, Granted, Reserve, Settle
 from maxwell.gateway.shared.environment import gateway_key
-from maxwell.gateway.shared.rate_limit_ipc import Demand, StatedLimits
+from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand, StatedLimits
 from maxwell.records.model_bill import CallRecord
 
 LATENCY_S = 0.001
+RETRY_AFTER_MS = 400
+INPUT_TOKENS, OUTPUT_TOKENS = 1_000, 70
 _RECORD = CallRecord(provider="openai", model="simulated", operation="chat")
 
 
@@ -22,6 +24,8 @@ class ScriptedGateway(GatewayProcess):
         self._node = node
         self._call_ids = count(1)
         self._unsent, self._sent, self._closing = {}, {}, {}
+        self._declined = {}
+        """How often, and when last, the provider has declined each unsent call."""
 
     def listen(self):
         self.port = 1
@@ -40,10 +44,16 @@ class ScriptedGateway(GatewayProcess):
         if number is None:  # The program has no key for a provider.
             supervisor.attempt.on_reply(is_refused=True)
             return
+        self._reserve(number, supervisor.attempt, call)
+
+    def _reserve(self, number, attempt, call, retries=0):
         id_ = next(self._call_ids)
-        self._unsent[id_] = number, supervisor.attempt, call
+        self._unsent[id_] = number, attempt, call
+        self._declined[id_] = retries, self._node.loop.time()
         least = call.bound if call.share is None else call.price
-        demand = Demand("simulated", 1_000, stated=StatedLimits(concurrent_calls=call.slots))
+        demand = Demand("simulated", INPUT_TOKENS, stated=StatedLimits(concurrent_calls=call.slots))
+        if retries:
+            demand.retries, demand.retry_after_ms = retries, RETRY_AFTER_MS
         request = Reserve(id_, 0, call.bound, least, _RECORD, enough=call.share, demand=demand)
         self._to_engine(number, request)
 
@@ -63,19 +73,43 @@ class ScriptedGateway(GatewayProcess):
         elif isinstance(message, Granted) and message.id in self._unsent:
             _, attempt, call = pending = self._unsent.pop(message.id)
             if message.amount is None:
+                self._node.world.note(f"{attempt} is refused a call")
+                self._node.world.audit.on_refusal(attempt, call)
                 attempt.on_reply(is_refused=True)
+                return
+            attempt.premium_credits += message.clearance.premium_credits
+            retries, declined_s = self._declined.pop(message.id)
+            if retries and self._node.loop.time() < declined_s + RETRY_AFTER_MS / 1_000:
+                self._node.world.fail("rate limit", f"{attempt} has ignored Retry-After")
+            if retries < len(call.answers):
+                self._decline(message.id, pending, retries)
                 return
             self._sent[message.id] = pending
             attempt.granted.append(message.amount)
-            attempt.premium_credits += message.clearance.premium_credits
+            attempt.margin_microusd = message.amount.cost_microusd - call.price.cost_microusd
             self._node.on_call(attempt, call)
             self._node.cells.process.call_later(call.duration_s, self._settle, message.id)
+
+    def _decline(self, id_, pending, retries):
+        number, attempt, call = pending
+        verdict = call.answers[retries]
+        self._node.world.note(f"{attempt} gets the answer {verdict}")
+        if verdict == "rejected":
+            record = replace(_RECORD, failed=True, status=400, error="400")
+            self._to_engine(number, Settle(id_, record, Answer(verdict)))
+            attempt.on_reply(is_refused=True)
+        else:
+            record = replace(_RECORD, failed=True, status=429, is_deferred=True)
+            self._to_engine(number, Settle(id_, record, Answer(verdict, (), RETRY_AFTER_MS)))
+            self._reserve(*pending, retries + 1)
 
     def _settle(self, id_):
         if id_ in self._sent:
             number, attempt, call = self._sent.pop(id_)
+            attempt.margin_microusd = 0
             record = replace(_RECORD, used=call.price, status=200, is_discarded=call.is_discarded)
-            self._to_engine(number, Settle(id_, record))
+            record = replace(record, input_tokens=INPUT_TOKENS, output_tokens=OUTPUT_TOKENS)
+            self._to_engine(number, Settle(id_, record, Answer("accepted")))
             attempt.on_reply(is_refused=False)
             self._close_if_settled(number)
 

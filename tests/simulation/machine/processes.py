@@ -29,7 +29,9 @@ class Process:
         loop.processes.append(self)
 
     def call_later(self, delay_s, callback, *args):
-        return self._loop.call_later(delay_s, callback, *args, context=self._context)
+        return self._loop.call_at(
+            self._loop.time() + delay_s, callback, *args, context=self._context
+        )
 
     def spawn(self, coroutine):
         return self._loop.create_task(coroutine, context=self._context.copy())

@@ -26,6 +26,7 @@ class Call(NamedTuple):
 
     If it has a `share`, it states no output maximum: it takes as little as that to let other calls
     run, or as little as `price` if the limit has no more. `slots` limits a node's concurrent calls.
+    The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
@@ -35,6 +36,7 @@ class Call(NamedTuple):
     slots: int = 0
     is_awaited: bool = True
     is_discarded: bool = False
+    answers: tuple = ()
 
 
 class Write(NamedTuple):
@@ -66,30 +68,36 @@ class Attempt:
         calls: the calls that reached the provider.
         granted: the amount that each of those calls could reserve.
         reserved: the sum of the bounds of the calls that it asked for.
-        asked: the number of those that may have had to bid.
+        asked: the number of those calls.
         premium_credits: what the granted ones have paid for their turns.
+        margin_microusd: how much more than their price its calls in flight were allowed to cost.
+        refused: the call that Maxwell or the provider has refused for good, if any.
+        files: the text that it has last written to each path.
+        output: what it has printed.
         exit_code: set once the script has ended by itself.
         is_reported: whether the engine has been told of its end.
         is_recorded: whether the engine has committed since, or after recovering from a crash.
         has_crashed: whether its daemon crashed before `is_recorded`.
+        has_lost_cell: whether its cell crashed under it, which cuts its calls off.
         has_lost_meter: whether its machine lost power before `is_recorded`.
     """
 
     def __init__(self, job, node):
         self.job, self.node = job, node
         self.pid, self.slot, self.supervisor = 0, None, None
-        self.cpu_ns = self.asked = self.premium_credits = 0
+        self.cpu_ns = self.asked = self.premium_credits = self.margin_microusd = 0
         self.calls, self.granted = [], []
         self.reserved = Amount(0, 0)
-        self.exit_code = None
+        self.exit_code = self.refused = None
+        self.files, self.output = {}, b""
         self.is_running, self.is_superseded = True, False
         self.is_reported = self.is_recorded = self.has_crashed = self.has_lost_meter = False
-        self._steps = list(job.script.steps)
+        self._steps = list(job.script_on(node).steps)
         self._progress_s = 0.0
-        self._is_calling = False
+        self._is_calling = self.has_lost_cell = False
 
     def __str__(self):
-        return f"attempt {self.job.attempts.index(self) + 1} of {self.job.name} on {self.node.name}"
+        return f"attempt {self.job.attempts.index(self) + 1} of {self.job} on {self.node.name}"
 
     @property
     def wants_cpu(self):
@@ -113,7 +121,7 @@ class Attempt:
         elif isinstance(step, Call):
             self._is_calling = step.is_awaited
             self.reserved += step.bound
-            self.asked += step.slots > 0
+            self.asked += 1
             call(step)
             if not step.is_awaited:
                 del self._steps[0]
@@ -121,21 +129,26 @@ class Attempt:
             self.supervisor.weigh(step.mib << 20)
             del self._steps[0]
         elif isinstance(step, Write):
-            self.supervisor.append(step.path, f"{self}\n")
-            del self._steps[0]
+            try:
+                self.supervisor.append(step.path, f"{self}\n")
+                del self._steps[0]
+            except OSError:
+                if not self.node.disk.lacks_space:
+                    raise
+                self.exit_code = 1
         if not self._steps:
-            codes = self.job.script.exit_codes
+            codes = self.job.script_on(self.node).exit_codes
             finished = sum(attempt.exit_code is not None for attempt in self.job.attempts)
-            self.exit_code = codes[min(finished, len(codes) - 1)]
+            self.exit_code = 1 if self.refused else codes[min(finished, len(codes) - 1)]
         self.cpu_ns += used_ns
         return used_ns
 
     def on_reply(self, *, is_refused):
         """Continues after a model call."""
         self._is_calling = False
-        del self._steps[0]
+        step = self._steps.pop(0)
         if is_refused:
-            self.exit_code = 1
+            self.refused, self._steps = step, []
 
     def _advance(self, elapsed_s, total_s):
         self._progress_s += elapsed_s

@@ -46,6 +46,7 @@ class ScriptedSupervisor:
     def allow(self, ceiling_ns, notice_ns):
         self.attempt = self._node.begin(self._argv[1], self._environ)
         self.attempt.supervisor = self
+        self._node.world.audit.on_directory(self.attempt, self.cwd)
         self._report(("started",))
 
     def call(self, call):
@@ -55,8 +56,10 @@ class ScriptedSupervisor:
         self._report(("used", self.cpu_ns, memory_bytes, 0, 0))
 
     def append(self, path, text):
-        with (self.cwd / path.format_map(self._environ)).open("a") as file:
+        path = path.format_map(self._environ)
+        with (self.cwd / path).open("a") as file:
             file.write(text)
+        self.attempt.files[path] = text
 
     def wake(self):
         """Does nothing, because this supervisor takes no samples."""

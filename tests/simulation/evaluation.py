@@ -1,0 +1,255 @@
+"""The scenario of an evaluation: a task list under limits that bind, a loss, and its retry."""
+
+import asyncio
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.client import requests
+from simulation import faults
+from simulation.jobs import PROVIDER_KEY
+from simulation.machine.programs import Call, Compute, Script, Write
+from simulation.recovery import HANDOVER_S, end_faults, eventually, remove_lost
+from simulation.reports import check_tasks
+from simulation.tasks import STEPS, TaskBatch
+from simulation.workload import draw_call
+from simulation.world import J
+
+
+class Story(NamedTuple):
+    """What happens while a batch runs, and the choices for a batch to which that matters."""
+
+    run: Callable
+    kinds: tuple = ("carried",)
+    limits: tuple = ("", "total", "total", "daily", "each")
+    percents: tuple = (50, 80, 200)
+    """The limit, relative to the price of all tasks."""
+    restarts: tuple = ("never", "lost")
+    shapes: tuple = ((6, 2), (6, 3), (6, 6), (8, 3), (10, 2))
+    """The number of tasks, and of each one's calls."""
+
+
+async def evaluate(world, number):
+    """Runs a task list through one of the `STORIES`, and completes it with one retry."""
+    rng, story = world.plan, STORIES[number % len(STORIES)]
+    kind = rng.choice(story.kinds)
+    size = rng.choice((2, 3) if kind == "carried" else (1, 2))
+    supply = {} if world.seed % 2 else rng.choice([{"power": "40 W"}, {"budget": "100 kJ"}])
+    nodes = await world.cluster(*"abc"[:size], is_member=size > 1, **supply)
+    batch = world.jobs["eval"] = await _define(world, story, kind, has_account=bool(supply))
+    terms = {key: value for key, value in batch.options.items() if key != "tasks"}
+    world.note(f"configuration: {size} nodes, {supply}, {len(batch.scripts)} {batch.kind}, {terms}")
+    if story.run is _bad_node:
+        batch.bad_node = rng.choice(nodes)
+    await world.send(batch, batch.origin)
+    await story.run(world, batch)
+    if any(node.has_had_faults for node in world.survivors):
+        await end_faults(world)
+    status = await _finish(world, batch)
+    if len(world.survivors) < size:
+        if await _has_retryable_task(world, batch) and rng.random() < 0.6:
+            await _retry(world, batch, is_tight=False)
+        await remove_lost(world)
+        await asyncio.sleep(HANDOVER_S)
+        status = await _finish(world, batch)
+    if batch.bad_node and batch.bad_node.name not in status.batch.avoided_nodes:
+        batch.bad_node = None  # It has failed too few tasks to stand out, so its owner repairs it.
+    if status.exit_code and (status := await _retry(world, batch, is_tight=True)).exit_code:
+        world.fail("a retry completes", f"{status.reason}: {status.batch.failures}")
+
+
+def _calls(scripts):
+    return [step for script in scripts for step in script.steps if isinstance(step, Call)]
+
+
+def _price_microusd(scripts):
+    return sum(call.price.cost_microusd for call in _calls(scripts))
+
+
+def _bound_microusd(scripts):
+    return max(call.bound.cost_microusd for call in _calls(scripts))
+
+
+def _dollars(microusd):
+    return f"{microusd // 10**6}.{microusd % 10**6:06} USD"
+
+
+def _scripts(rng, count, calls, margin_microusd):
+    terms = {"slots": rng.choice((0, 0, 3)), "declined_share": rng.choice((0, 0.05))}
+    terms["margin_microusd"], scripts = margin_microusd, {}
+    for index in range(1, count + 1):
+        steps = [draw_call(rng, 1_000, rng.uniform(0.1, 2) / calls, **terms) for _ in range(calls)]
+        steps.insert(rng.randint(0, calls), Write("{MAXWELL_TASK_ID}.{MAXWELL_TASK_ATTEMPT}"))
+        scripts[index] = Script((Compute(0.02), *steps))
+    return scripts
+
+
+async def _define(world, story, kind, *, has_account):
+    rng, nodes = world.plan, world.survivors
+    margin_microusd = 100_000 if story.run is _remote_calls else rng.choice((1_000, 10_000, 40_000))
+    scripts = _scripts(rng, *rng.choice(story.shapes), margin_microusd)
+    home = origin = rng.choice(nodes)
+    options = {"parallel": rng.randint(2, len(scripts) // 2 + 1)}
+    options["restart"] = rng.choice(story.restarts)
+    if has_account:
+        await world.open_account(home, "lab", (5_000 if home.config.budget_uj else 200) * J)
+        options |= {"account": "lab", "funds": "2 J"}
+        origin = rng.choice(nodes) if kind == "carried" else home
+    account = options.get("account", "default")
+    limit_microusd = _price_microusd(scripts.values()) * rng.choice(story.percents) // 100
+    limit_microusd += margin_microusd
+    limit = rng.choice(story.limits)
+    if limit == "total":
+        options["total_spend_max"] = _dollars(limit_microusd)
+    elif limit == "each":
+        options["spend_max"] = _dollars(
+            limit_microusd // len(scripts) + _bound_microusd(scripts.values())
+        )
+    elif limit == "daily":
+        await _limit_account(home, home, account, limit_microusd)
+    if rng.random() < 0.2:
+        options["failures_max"] = rng.randint(1, 3)
+    if limit != "each" and rng.random() < 0.25:
+        options["escalate"] = f"model={','.join(STEPS)}"
+        options["command"] = ["simulated-program", "eval", "{model}"]
+    batch = TaskBatch(scripts, home, origin, kind, options)
+    for index in rng.sample(list(scripts), rng.choice((0, 1, 3))):
+        steps = scripts[index].steps
+        rejected = draw_call(rng, 1_000, 0)._replace(answers=("rejected",))
+        is_wrong = "escalate" in options or rng.random() < 0.5
+        batch.failing[index] = Script(steps, (1,)) if is_wrong else Script((*steps[:3], rejected))
+    return batch
+
+
+async def _limit_account(via, home, account, limit_microusd):
+    home.world.audit.on_daily_limit(home, account, limit_microusd)
+    name = f"{account}@{home.name}" if home.is_member else account
+    await via.client.ask(requests.limit_account(name, f"{_dollars(limit_microusd)}/day"))
+
+
+# What happens while the batch runs.
+
+
+async def _victim(world, batch):
+    """Waits until some of the batch has run, and returns the node that a fault should hit."""
+    rng = world.plan
+    for _ in range(rng.randrange(len(batch.scripts))):
+        if not await world.next_note(r"on \w (starts|ends)", timeout_s=3):
+            break
+    node = await faults.await_moment(world) or batch.origin
+    return rng.choice((node, batch.home, rng.choice(world.survivors)))
+
+
+async def _await_call(world, nodes):
+    """Returns one of the nodes while it has a call in flight, if possible not its first."""
+    pattern, node = rf"on ([{''.join(node.name for node in nodes)}]) calls a model", nodes[0]
+    for _ in range(world.plan.randint(2, 5)):
+        if match := await world.next_note(pattern, timeout_s=2):
+            node = world.nodes[match[1]]
+    return node
+
+
+async def _remote_calls(world, batch):
+    """Calls with large bounds compete for a limit, and every refusal must be necessary."""
+    await batch.home.client.drain(deadline="1h")
+    await _finish(world, batch)
+    await batch.home.client.drain(on=False)
+    if restarted := [job for job in batch.members.values() if len(job.attempts) > 1]:
+        world.fail("a drain waits", f"{restarted[0]} was restarted")
+
+
+async def _bad_node(_world, batch):
+    batch.bad_node.note("cannot run the batch's program")
+
+
+async def _loss(world, batch):
+    faults.destroy(await _victim(world, batch))
+
+
+async def _loss_of_home(world, batch):
+    await _victim(world, batch)
+    faults.destroy(batch.home)
+
+
+async def _silent_worker(world, batch):
+    """Calls in flight are written off, and must be corrected when their node returns."""
+    await batch.home.client.drain(deadline="1h")
+    node = await _await_call(world, [node for node in world.survivors if node is not batch.home])
+    fault = faults.inject(faults.partition, node, world.plan.uniform(19, 28))
+    await asyncio.gather(fault, batch.home.client.drain(on=False))
+
+
+async def _silent_home(world, batch):
+    """A home and its adopter both change the accounts, which must then be merged."""
+    await faults.inject(faults.partition, await _await_call(world, [batch.home]), faults.TAKEOVER_S)
+
+
+async def _crash_between_calls(world, batch):
+    node = await _await_call(world, [batch.home])
+    world.counts["crash"] += 1
+    world.plan.choice((node.crash, node.crash_engine, node.lose_power))()
+
+
+async def _absence(world, batch):
+    fault = world.plan.choice((faults.crash, faults.power_cut, faults.restart, faults.pause))
+    await faults.inject(fault, await _victim(world, batch), world.plan.uniform(18, 40))
+
+
+async def _disturbance(world, batch):
+    rng, node = world.plan, await _victim(world, batch)
+    async with asyncio.TaskGroup() as tasks:
+        for fault in faults.draw_kinds(world, world.survivors):
+            tasks.create_task(faults.inject(fault, node, rng.choice((2, 2, 8, 28))))
+            node = await faults.await_moment(world) or node
+
+
+_ANY_KIND = ("carried", "carried", "carried", "command")
+STORIES = (
+    Story(_disturbance, _ANY_KIND),
+    Story(_loss_of_home),
+    Story(_remote_calls, limits=("total", "total", "daily"), percents=(50, 80)),
+    Story(_silent_worker, percents=(80, 200)),
+    Story(_crash_between_calls, ("command",), ("total", "each"), restarts=("lost",)),
+    Story(_silent_home, limits=("daily", "total"), percents=(200,), restarts=("lost",)),
+    Story(_loss, shapes=((12, 18), (20, 6))),
+    Story(_bad_node, limits=("", "each"), shapes=((16, 1),)),
+    Story(_absence, _ANY_KIND),
+)
+"""Seeds take these in turn. Their number is odd, so that each also meets default options."""
+
+
+# What its user does then.
+
+
+async def _finish(world, batch):
+    """Waits for the batch through any node, checks its results, and returns its status."""
+    via = world.plan.choice(world.survivors)
+    await eventually(world, "the batch ends", world.wait, batch, via)
+    return await check_tasks(world, batch, via)
+
+
+async def _has_retryable_task(world, batch):
+    """Returns whether an unsuccessful task cannot be running on a destroyed node."""
+    tasks = await world.survivors[0].client.tasks(batch.name)
+    return any(task.result.cause not in ("", "node_lost") for task in tasks)
+
+
+async def _retry(world, batch, *, is_tight):
+    """Retries the batch. Tight limits have just enough room, so nothing may have counted twice."""
+    via = world.plan.choice(world.survivors)
+    tasks = await via.client.tasks(batch.name)
+    left = [batch.scripts[one.index] for one in tasks if one.result.outcome != "succeeded"]
+    need_microusd = _price_microusd(left) * (len(STEPS) if "escalate" in batch.options else 1)
+    need_microusd += sum(one.result.cost_microusd for one in tasks) + _bound_microusd(left)
+    need_microusd *= 1 if is_tight else 2
+    limits = {"total_spend_max": _dollars(need_microusd), "spend_max": "1 USD"}
+    limits = {key: value for key, value in limits.items() if key in batch.options}
+    if not limits:
+        await _limit_account(via, batch.home, batch.account, need_microusd)
+    batch.options |= limits
+    batch.retries += 1
+    work = await via.client.ask(requests.retry_submission(batch.name))
+    process = work.process | limits | {"env": PROVIDER_KEY}
+    await via.client.ask(requests.submit(replace(work, process=process)))
+    return await _finish(world, batch)

@@ -1,0 +1,75 @@
+"""The true history of a task list, over all of its retries and the steps of its escalation."""
+
+from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.records.task_results import TaskList
+from simulation.jobs import Job
+from simulation.machine.programs import Script
+
+STEPS = ("small", "large")
+
+
+class TaskJob(Job):
+    """One job of a task. `number` is its `{attempt}`, and `step` its value of `--escalate`."""
+
+    def __init__(self, batch, index, number, step):
+        is_first = step == STEPS[0] if step else not batch.retries
+        script = (batch.scripts | batch.failing if is_first else batch.scripts)[index]
+        terms = batch.home, batch.kind, batch.options, batch.grant, batch
+        super().__init__(member_name(batch.name, index), script, *terms)
+        self.index, self.number, self.step, self.retries = index, number, step, batch.retries
+        if step and not self.is_pinned:
+            self.restart = "lost"  # An escalation repeats what the loss of a node interrupts.
+        if row := batch.home.world.audit.rows.get(self.name):
+            self.row_id, self.stored_fence = row.id, row.fence
+
+    def __str__(self):
+        return f"{self.name}#{self.number}"
+
+    def script_on(self, node):
+        return Script(exit_codes=(1,)) if node is self.batch.bad_node else self.script
+
+
+class TaskBatch(Job):
+    """A batch with a task list. It has a directory of its own on `origin`, its submitting node.
+
+    Attributes:
+        failing: replaces `scripts` until the first retry, or on the first step.
+        bad_node: the node on which its programs fail at once, if any.
+        retries: the number of retries that have been sent.
+        succeeded: the indexes that any table has shown as succeeded.
+    """
+
+    def __init__(self, scripts, home, origin, kind, options):
+        tasks = TaskList(["id"], [[f"t{index}"] for index in scripts])
+        super().__init__("eval", None, home, kind, options | {"tasks": tasks})
+        self.scripts, self.failing, self.origin = scripts, {}, origin
+        self.retries, self.succeeded, self.bad_node = 0, set(), None
+        self.folder = origin.state.parent / "work"
+        self.folder.mkdir()
+        (self.folder / "input").write_text("input\n")
+
+    def jobs_of(self, index):
+        return [job for job in self.members.values() if job.index == index]
+
+    def member_with(self, environ):
+        index, number = int(environ[INDEX_VARIABLE]), int(environ["MAXWELL_TASK_ATTEMPT"])
+        if (value := environ["MAXWELL_TASK_ID"]) != f"t{index}":
+            self.home.world.fail("task values", f"task {index} has the ID {value}")
+        if (index, number) not in self.members:
+            job = TaskJob(self, index, number, environ.get("MAXWELL_TASK_MODEL"))
+            self._check_new(job, self.jobs_of(index))
+            self.members[index, number] = job
+        return self.members[index, number]
+
+    def _check_new(self, job, earlier):
+        world = self.home.world
+        attempts = [attempt for one in earlier for attempt in one.attempts]
+        if job.index in self.succeeded:
+            world.fail("runs once", f"{job} starts although its task has succeeded")
+        is_repeat = any((one.retries, one.step) == (job.retries, job.step) for one in earlier)
+        # An escalation repeats a step that was interrupted.
+        is_answered = world.is_calm and not (self.bad_node or any(a.refused for a in attempts))
+        if is_repeat and (is_answered or not job.step):
+            world.fail("runs once", f"{job} starts without a retry")
+        if job.step == STEPS[1] and not any(attempt.exit_code for attempt in attempts):
+            world.fail("escalation", f"{job} escalates without a wrong answer")
