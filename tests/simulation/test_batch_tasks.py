@@ -308,3 +308,12 @@ async def test_cancelled_task_is_explained(world):
         await a.client.ask(requests.why("j-5"))
     with refused("MX2002", "not found"):
         await a.client.ask(requests.why("j-6"))
+
+
+@simulated
+async def test_escalation_that_is_stopped_between_steps_fails(world):
+    (a,) = await funded_cluster(world, "a", is_member=False)
+    terms = {"command": ["simulated-program", "j", "{m}"], "escalate": "m=small,large"}
+    batch = define(world, a, FAIL, 1, kind="command", failures_max=1, **terms)
+    status = await world.wait(await world.send(batch))
+    assert (status.batch.failed, status.batch.cancelled, status.exit_code) == (0, 1, 1)

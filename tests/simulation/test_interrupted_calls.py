@@ -86,3 +86,17 @@ async def test_stalled_stream_is_the_reason_until_it_ends(world):
     status = await world.status(job)
     assert status.reason is None
     assert any("sent nothing for 7 min" in text for text in status.warnings)
+
+
+@simulated
+async def test_call_that_was_never_sent_is_not_counted(world):
+    a, _ = await funded_cluster(world, "ab")
+    terms = TERMS | {"kind": "carried", "restart": "lost", "deadline": "5 s"}
+    job = await world.submit(a, "job", Script((Sleep(2), SLOW)), **terms)
+    attempt = await world.running(job)
+    await asyncio.sleep(1)
+    world.nats.partition(attempt.node.name)
+    await world.until(lambda: not attempt.is_running)
+    world.nats.heal(attempt.node.name)
+    assert (attempt.asked, attempt.calls) == (1, [])
+    assert total((await world.wait(job)).models).calls == 0

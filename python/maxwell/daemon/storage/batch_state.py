@@ -293,7 +293,7 @@ def batch_status(
         outcome=outcome,
         cause=cause,
         reason=reason,
-        exit_code=min(cursor.failed, 1) if outcome == "finished" else None,
+        exit_code=min(cursor.failed + unstarted, 1) if outcome == "finished" else None,
         warnings=warnings,
         fleet_warnings=template.fleet_warnings,
         image=(config.image or "default") if config.vm else "",

@@ -369,11 +369,14 @@ class Gateway:
             self.calls.approvals.forget(self._unapproved.popitem()[0])
         while self._uncommitted:
             number, _ = self._uncommitted.popitem()
-            if held := self.calls.in_flight.get(
-                number
-            ):  # An extension's call has already been sent.
-                self._settle(number, msgspec.structs.replace(held.call, failed=True))
+            if number in self.calls.in_flight:  # An extension's call has already been sent.
+                self._abandon(number)
         self._owner.on_served()
+
+    def _abandon(self, number: int) -> None:
+        """Releases the reservation of a call that was never sent, and so does not count."""
+        call = msgspec.structs.replace(self.calls.in_flight[number].call, failed=True)
+        self._settle(number, msgspec.structs.replace(call, refused=True, is_deferred=True))
 
     def _settle(self, number: int, call: CallRecord, answer: Answer | None = None) -> None:
         held = self.calls.in_flight[number]
@@ -395,8 +398,7 @@ class Gateway:
                 self._charge_unfinished()
             case Closed(unsent=unsent):
                 for number in self.calls.in_flight.keys() & unsent:
-                    call = self.calls.in_flight[number].call
-                    self._settle(number, msgspec.structs.replace(call, failed=True))
+                    self._abandon(number)
                 self._charge_unfinished()
             case Reserve() | Extend() if self._close_by is not None:
                 pass  # The worker is about to cancel the call.

@@ -197,7 +197,7 @@ class JobCalls:
             self._remember(call.limit)
         if self._scheduler.power is not None:
             self._scheduler.power.on_ended(call, record)
-        if record.is_deferred:
+        if record.is_deferred and not record.refused:
             # A call that met no queue has yet to bid, and one that is too large must not block it.
             call.has_won = bool(call.charged and call.sent and not call.sent.is_own_fault)
             self._keep_place(call, now_ns)
