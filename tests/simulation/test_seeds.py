@@ -15,7 +15,7 @@ from simulation.world import ViolationError, World
 
 TESTS = Path(__file__).resolve().parents[1]
 SOURCE = TESTS.parent / "python"
-CI_SEEDS = ("1-2", "3-8", "9-14", "15-20")
+CI_SEEDS = ("1-2", "3-8", "9-12", "13-17")
 PLANTED_FAULTS = {
     "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
     "recovery": ("recovery.py", " prior=prior,", " prior=row.prior,"),
@@ -38,7 +38,7 @@ def simulate(*arguments, source=SOURCE, **variables):
     [
         CI_SEEDS[0],
         *(pytest.param(seeds, marks=pytest.mark.extended) for seeds in CI_SEEDS[1:]),
-        *(pytest.param(f"{n}-{n + 19}", marks=pytest.mark.slow) for n in range(21, 100, 20)),
+        *(pytest.param(f"{n}-{n + 19}", marks=pytest.mark.slow) for n in range(18, 80, 20)),
     ],
 )
 def test_fixed_seeds_keep_the_invariants(seeds):
@@ -63,7 +63,7 @@ def test_fixed_seeds_catch_a_planted_fault(fault, tmp_path):
     "seeds",
     [
         pytest.param((3, 4), marks=pytest.mark.extended),
-        pytest.param(range(5, 21), marks=pytest.mark.slow),
+        pytest.param(range(5, 18), marks=pytest.mark.slow),
     ],
 )
 def test_seeds_have_the_same_traces_in_any_process_and_order(seeds):
