@@ -259,7 +259,7 @@ class BatchTasks:
             raise _missing(batch)
         if batch.batch and record.cursor.provisional >= batch.batch.retryable:
             count = format_count(record.cursor.provisional, "task")
-            why = record.cursor.silent and record.cursor.describe_silent(batch.name)
+            why = record.cursor.describe_silent(batch.name) if record.cursor.silent else ""
             raise NodeError(
                 f"cannot retry {batch.name!r} until the outcome of {count} is known: "
                 + (why or "a node is down"),

@@ -77,7 +77,7 @@ class Checkpoints(UsageStore):
     ) -> None:
         self._owners_file = str(state.absolute() / "object-owners.db")
         self.is_member = False
-        self.on_charged: Callable[[str, str, str, CallUsage], None] = lambda *_: None
+        self.on_charged: Callable[[str, str, str, CallUsage], None] = lambda _b, _j, _a, _u: None
         self._usage = usage
         self._engine = engine
         self._persistent = persistent
