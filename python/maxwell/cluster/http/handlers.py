@@ -352,6 +352,9 @@ class ClusterHandlers(LocalHandlers):
         if row is None:
             if kept := await self._pruned_job(request):
                 return json_response(self._lister.status_of(kept))
+            own = await self._locator.job(request)
+            if own and own.state == "ended" and not await self._locator.local_process(own.name):
+                return json_response(self._lister.status_of(own))  # It ran on a replaced machine.
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
             return json_response(self._lister.status_of(row))
