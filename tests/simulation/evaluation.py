@@ -249,6 +249,8 @@ async def _retry(world, batch, *, is_tight):
         await _limit_account(via, batch.home, batch.account, need_microusd)
     batch.options |= limits
     batch.retries += 1
+    if "failures_max" in batch.options:
+        batch.failing.clear()  # Wrong answers on a first step would rightly stop the batch again.
     work = await via.client.ask(requests.retry_submission(batch.name))
     process = work.process | limits | {"env": PROVIDER_KEY}
     await via.client.ask(requests.submit(replace(work, process=process)))

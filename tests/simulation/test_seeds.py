@@ -48,6 +48,7 @@ def test_fixed_seeds_keep_the_invariants(seeds):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("fault", PLANTED_FAULTS)
 def test_fixed_seeds_catch_a_planted_fault(fault, tmp_path):
     name, right, wrong = PLANTED_FAULTS[fault]
