@@ -43,26 +43,34 @@ def run_jobs(node: SyncNode, count: int) -> None:
 
 def measure_carrying(node: SyncNode, pids: list[int], folder: Path, *, is_smoke: bool) -> None:
     """Compares tasks in a carried directory of 2,700 files with those in an empty one."""
-    files, count = (20, 1) if is_smoke else (2_700, 90)
-    cost_ms: dict[str, float] = {}
-    for name, size, pause_s in (("empty", 0, 0), ("large", files, 0), ("at_once", files, 2)):
-        (directory := folder / name).mkdir()
-        for index in range(size):
-            (directory / f"lib/{index // 10}").mkdir(parents=True, exist_ok=True)
-            (directory / f"lib/{index // 10}/{index}.py").write_text(f"# {index}\n" * 1_100)
-        command = ["sh", "-c", f"sleep {0 if is_smoke else pause_s}; date > $MAXWELL_INDEX.txt"]
-        before = cpu_s(pids)
-        assert node.submit(command, carry=True, cwd=directory, count=count).wait().exit_code == 0
-        cost_ms[name] = 1_000 * (cpu_s(pids) - before) / count
+    files, count, pause_s = (20, 1, 0) if is_smoke else (2_700, 60, 5)
+    cost_ms, with_first_ms = dict[str, float](), dict[str, float]()
+    command = ["sh", "-c", f"sleep {pause_s}; mktemp -p ."]
+    for name, size in (("warm-up", 0), ("empty", 0), ("large", files)):
+        used_ms: list[float] = []
+        # The difference between two batches omits packing and each node's first copy.
+        for total in (first := 1 if is_smoke else 3 * len(NODES), first + count)[
+            : 1 if name == "warm-up" else 2
+        ]:
+            (directory := folder / f"{name}-{total}").mkdir()
+            for index in range(size):
+                (directory / f"lib/{index // 10}").mkdir(parents=True, exist_ok=True)
+                (directory / f"lib/{index // 10}/{index}.py").write_text(f"# {index}\n" * 1_100)
+            before = cpu_s(pids)
+            batch = node.submit(command, carry=True, cwd=directory, count=total, parallel=total)
+            assert batch.wait().exit_code == 0
+            used_ms.append(1_000 * (cpu_s(pids) - before))
+        cost_ms[name] = (used_ms[-1] - used_ms[0]) / count
+        with_first_ms[name] = round(used_ms[-1] / (first + count), 2)
     emit(
         "cluster_carried_task",
         cost_ms["large"],
         "ms",
-        what="CPU time per task in a carried directory of 2,700 files, total of all nodes",
+        what="CPU time per concurrent task in a carried directory of 2,700 files, on all nodes",
         times_peer=2.0,
         peer="empty directory",
         peer_value=cost_ms["empty"],
-        more={"overlapping_tasks_ms": round(cost_ms["at_once"], 2)},
+        more={f"{name}_with_first_ms": with_first_ms[name] for name in ("empty", "large")},
     )
 
 

@@ -367,3 +367,17 @@ def test_repeated_delivery_makes_no_second_conflict_copy(job):
         (warning,) = job.directories.write_back(digest, job.sent, job.home, "j").warnings
         assert warning.endswith(": 'f.j'")
         assert snapshot(job.home) == {"f": b"mine\n", "f.j": b"job\n", "n": b"new\n"}
+
+
+def test_an_attempt_supersedes_only_its_own_tasks_files(job):
+    def attempt(task, text):
+        (job.directories.unpack(job.sent, "j.1") / "out").write_text(text)
+        digest = job.directories.save("j.1", job.sent).digest
+        error = job.directories.write_back(digest, job.sent, job.home, task, is_task=True).error
+        return bool(error), (job.home / "out").read_text()
+
+    job.start()
+    assert [attempt("a", "1"), attempt("a", "22")] == [(False, "1"), (False, "22")]
+    assert [attempt("b", "333"), attempt("b", "4444")] == [(True, "22")] * 2
+    (job.home / "out").write_text("edited")
+    assert attempt("a", "55555") == (True, "edited")

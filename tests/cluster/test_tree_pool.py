@@ -1,12 +1,14 @@
-"""A directory that passes from job to job shows no trace of the earlier one."""
+"""An overlay, or a directory that passes from job to job, shows no trace of another job."""
 
 import os
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from cluster.test_job_directories import Job, sh
 from maxwell.cluster.jobs import tree_pool
+from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.file_trees.archive.changes import deleted_paths
 
 SETUP = "mkdir -p d/e; echo 1 > d/e/f; echo 2 > d.txt; ln -s d link; head -c 300000 /dev/zero > big"
@@ -36,6 +38,22 @@ def job(tmp_path):
     return job
 
 
+def with_overlays(job, action):
+    """Calls `action` as a newly started node would. The mounts end with the thread."""
+
+    def boot():
+        if not tree_pool.enable_overlays(job.state / "jobs"):
+            pytest.skip("needs permission to mount")
+        job.directories = JobDirectories(job.state / "jobs", job.uploads, may_mount=True)
+        if not job.directories.unpack(job.sent, "probe", job.sent, reuses=True).is_mount():
+            pytest.skip("the file system cannot hold an overlay")
+        job.directories.remove("probe")
+        return action()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(boot).result()
+
+
 @pytest.mark.parametrize(
     "script",
     [
@@ -46,6 +64,8 @@ def job(tmp_path):
         "chmod 0 d",
         "chmod 755 .",
         "rm -r d link",
+        "rm -r d; mkdir -p d/e",
+        "mv d/e e; rmdir d; mv e d",
         "mv d other; ln -s other d",
         "mv d old; mkdir d; mv old/e d",
         "rm d.txt; mkdir -p d.txt/new d/e/new; touch d/e/new/file",
@@ -55,6 +75,31 @@ def job(tmp_path):
 def test_reused_directory_behaves_like_a_fresh_one(job, script):
     expected = run(job, "fresh", script, reuses=False)
     assert [run(job, name, script) for name in "abc"] == [expected] * 3
+    assert with_overlays(job, lambda: [run(job, name, script) for name in "de"]) == [expected] * 2
+
+
+@pytest.mark.parametrize("may_mount", [True, False])
+def test_changes_outlive_their_mount(job, monkeypatch, may_mount):
+    def work():
+        path = job.directories.unpack(job.sent, "j.1", job.sent, reuses=True)
+        (path / "d").rename(path / "moved")
+        (path / "new").touch()
+
+    def finish():
+        job.directories.trees.trim(is_disk_full=True)
+        return job.finish()
+
+    with_overlays(job, work)
+    assert not os.listdir(job.work)
+    if may_mount:
+        with_overlays(job, finish)
+        assert (job.home / "moved/e/f").read_text() == "1\n"
+    else:
+        assert "can no longer mount" in finish()
+        assert [*job.state.glob("jobs/undelivered/*/j.1/new")]
+    monkeypatch.setattr(tree_pool, "IDLE_S", 0)
+    job.directories.trees.trim(is_disk_full=False)
+    assert not [*job.state.glob("jobs/shared/*"), *job.state.glob("jobs/layers/*")]
 
 
 def test_only_a_finished_jobs_files_are_reused_until_they_are_idle(job, monkeypatch):

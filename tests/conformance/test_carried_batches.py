@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import sys
 import venv
 from pathlib import Path
@@ -13,6 +14,8 @@ from conformance.steps import one_cent_call
 from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
 from maxwell.errors import ConfigError
+from maxwell.file_trees.archive.index import LARGE_BYTES
+from support.program import await_true
 from support.provider import serving
 
 pytestmark = pytest.mark.extended
@@ -21,13 +24,14 @@ TASKS = [{"id": "a"}, {"id": "b"}]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with deploy("cluster", tmp_path_factory.mktemp("carried")) as deployment:
+    with deploy("cluster", tmp_path_factory.mktemp("it's, carried")) as deployment:
         yield deployment
 
 
 @pytest.fixture
 def home(cluster, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    Path("large").write_bytes(bytes(LARGE_BYTES))
     with connect_sync(cluster.home.state) as node:
         yield node
 
@@ -69,13 +73,13 @@ def test_active_environment_is_used_from_the_copy(cluster, home, tmp_path, monke
     Path("src/project.py").touch()
     text = f"""#!{tmp_path}/.venv/bin/python
 import sys, project, __editable___finder as finder
-print(sys.prefix, project.__file__, *finder.MAPPING, file=open(sys.argv[1], "w"))
+print(sys.prefix, project.__file__, *finder.MAPPING, sep="\\n", file=open(sys.argv[1], "w"))
 """
     tool = script(tmp_path / ".venv/bin/tool", text)
     terms = {"carry": True, "confine": confine, "judge": "python3 -c 'import project'"}
     batch = home.submit(["tool", f"{tmp_path}/{{id}}"], tasks=TASKS, **terms)
     assert batch.wait().exit_code == 0, [*batch.tasks()]
-    paths = Path("b").read_text().split()
+    paths = Path("b").read_text().splitlines()
     assert [path.startswith(str(cluster.worker.state)) for path in paths] == [True] * 3
     assert tool.read_text() == text
 
@@ -84,11 +88,15 @@ def test_forwarded_batch_escalates_with_a_script_above_its_directory(cluster, ho
     home.open_account("lab", funds="500 J")
     Path("agent.sh").write_text('echo "$1" > out')
     check = script(tmp_path / "check.sh", "#!/bin/sh\ngrep -q large out")
-    terms = {"cwd": "runs/{id}/{attempt}", "judge": str(check), "escalate": "model=mini,large"}
+    judge = f"""{check} && '{check}' && "{check}" && x="$({check})" """
+    terms = {"cwd": "runs/{id}", "judge": judge, "escalate": "model=mini,large"}
     terms |= {"tasks": TASKS, "carry": True, "account": "lab@home", "funds": "20 J"}
     with connect_sync(cluster.worker.state) as worker:
-        assert worker.submit(["sh", "../../../agent.sh", "{model}"], **terms).wait().exit_code == 0
-    assert [Path(f"runs/b/{n}/out").read_text() for n in (1, 2)] == ["mini\n", "large\n"]
+        batch = worker.submit(["sh", "../../agent.sh", "{model}"], **terms)
+        assert batch.wait().exit_code == 0
+        batch.download("got")
+    assert [path.read_text() for path in Path("runs/b").iterdir()] == ["large\n"]
+    assert Path("got/runs/b/out").read_text() == "large\n"
 
 
 def test_excluded_workdir_is_rejected(home):
@@ -120,3 +128,25 @@ def test_only_conflicting_results_fail_a_task(home):
         ended = home.submit(["sh", "-c", text, "{id}"], tasks=TASKS, carry=True).wait()
         assert (ended.exit_code, ended.batch.failed) == (failed, failed)
     assert sorted(path.read_text() for path in Path().glob("shared*")) == ["a\n", "b\n"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("event", ["crash", "drain"])
+def test_next_attempt_has_the_files_of_an_interrupted_one(cluster, home, event):
+    text = "if test -e saved; then cat saved large > resumed; else echo up; exec sleep 999; fi"
+    terms = {"count": 1, "carry": True, "confine": True, "restart": "lost", "name": event}
+    batch, job = home.submit(["sh", "-c", text], **terms), home.process(f"{event}-1")
+    await_true("it runs", lambda: b"up" in cluster.home.cli("logs", job.name).out)
+    job.write_file("sent", "1")
+    job.exec(["mv", "sent", "saved"])
+    assert job.read_file("saved") == b"1"
+    assert "/worker/jobs/" not in Path("/proc/self/mountinfo").read_text()
+    if event == "crash":
+        cluster.worker.restart(signal.SIGKILL)
+    else:
+        home.drain("home", on=False)
+        home.drain("worker", deadline="1s")
+    assert batch.wait().exit_code == 0
+    assert Path("resumed").read_bytes() == b"1" + bytes(LARGE_BYTES)
+    home.drain("worker", on=False)
+    home.drain("home")

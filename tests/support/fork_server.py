@@ -54,6 +54,7 @@ _HARMLESS = {b"PYTHONUNBUFFERED", b"PYTHONSAFEPATH", b"PYTHONDONTWRITEBYTECODE"}
 _LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_CORE, resource.RLIMIT_FSIZE)
 _AREA_BYTES = 32 << 10
 """Room for a fork's command line, and again for its environment."""
+_MOUNTS = "/proc/self/ns/mnt"
 _DESCRIPTORS_MAX = 32
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 
@@ -69,6 +70,7 @@ class ForkServer:
         self._environ = {**os.environb, b"PYTHONPATH": PACKAGE_ROOT}
         self._owner = os.getpid()
         self._context = _context()
+        self._mounts = os.readlink(_MOUNTS)
         self._lock = threading.Lock()
         self._channel: socket.socket | None = None
         self._pid = 0
@@ -145,6 +147,7 @@ class ForkServer:
             "argv": argv,
             "variables": variables,
             "numbers": list(descriptors),
+            "mounts": os.readlink(_MOUNTS) != self._mounts and f"/proc/{os.getpid()}/ns/mnt",
             "cwd": os.path.abspath(cwd or "."),
             "group": None if new_session else os.getpgrp() if group < 0 else group,
             "umask": int(status["Umask"], 8) if umask < 0 else umask,
@@ -274,6 +277,9 @@ def _apply(request: dict) -> None:
         os.setsid()
     else:
         os.setpgid(0, request["group"])
+    if request["mounts"]:  # A cluster node has entered a namespace since it started its server.
+        with open(request["mounts"], "rb") as namespace:
+            assert _libc.setns(namespace.fileno(), 0) == 0
     os.chdir(request["cwd"])
     os.umask(request["umask"])
     os.sched_setaffinity(0, request["cores"])

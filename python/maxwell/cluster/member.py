@@ -36,8 +36,9 @@ from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.rewards import ClusterRewards
 from maxwell.cluster.jobs.row_sync import RowSync
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
+from maxwell.cluster.jobs.tree_pool import JOBS_DIR
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
-from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
+from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.cluster.transport.relay import Relay
@@ -129,7 +130,9 @@ class Member:
         self.env: Final = EnvEncryption(self.reconciler, config.env_key_file)
         self.files: Final = JobFiles(self, uploads)
         self.results: Final = KeptResults(self, Path(config.state))
-        self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
+        self.directories: Final = JobDirectories(
+            Path(config.state) / JOBS_DIR, uploads, may_mount=config.may_mount
+        )
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
         self.billing: Final = RemoteBilling(self, engine)
         self.reconciler.assignment.holds_accounts = lambda: self.billing.holds(self.name)

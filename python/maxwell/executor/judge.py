@@ -48,6 +48,17 @@ def with_variables(script: str, variables: Container[str]) -> str:
     >>> with_variables("check {id} {other}", {"MAXWELL_TASK_ID"})
     'check "${MAXWELL_TASK_ID}" {other}'
     """
+    return _scan(script, variables)[0]
+
+
+def quoted_after(script: str, text: str) -> str:
+    """Quotes text so that a shell reads it literally when it follows the start of a script."""
+    closer, word = _scan(script, ())[1], shlex.quote(text)
+    return f"{closer}{word}{closer}" if closer in {"'", '"'} and word != text else word
+
+
+def _scan(script: str, variables: Container[str]) -> tuple[str, str]:
+    """Returns the result of `with_variables`, and what closes the construct open at its end."""
     closers, escaped = [""], -1
 
     def convert(found: re.Match[str]) -> str:
@@ -68,7 +79,7 @@ def with_variables(script: str, variables: Container[str]) -> str:
             closers.append({"$(": ")", "(": ")", "#": "\n"}.get(token, token))
         return token
 
-    return _TOKEN.sub(convert, script)
+    return _TOKEN.sub(convert, script), closers[-1]
 
 
 def _in_ascii(variable: str) -> str:

@@ -22,6 +22,9 @@ _SYS_PIDFD_SEND_SIGNAL: Final = 424
 _SYS_PIDFD_OPEN: Final = 434
 _SYS_CLOSE_RANGE: Final = 436
 _MFD_CLOEXEC: Final = 1
+_CLONE_NEWNS: Final = 0x20000
+_MS_REC_SLAVE: Final = 0x84000
+_MNT_DETACH_NOFOLLOW: Final = 0xA
 _DESCRIPTOR_END: Final = 1 << 31
 
 
@@ -47,6 +50,22 @@ def memfd_create(name: str) -> int:
 def syncfs(descriptor: int) -> None:
     """Flushes the file system that holds an open file. No build of Python has this call."""
     _checked(_libc().syncfs(descriptor))
+
+
+def unshare_mounts() -> None:
+    """Hides the future mounts of this thread and its children from the rest of the host."""
+    _checked(_libc().unshare(_CLONE_NEWNS))
+    _checked(_libc().mount(None, b"/", None, _MS_REC_SLAVE, None))
+
+
+def mount_overlay(target: str, options: str) -> None:
+    """Mounts an overlay file system."""
+    _checked(_libc().mount(b"overlay", os.fsencode(target), b"overlay", 0, options.encode()))
+
+
+def unmount(target: str) -> None:
+    """Detaches a mount, even if it is in use."""
+    _checked(_libc().umount2(os.fsencode(target), _MNT_DETACH_NOFOLLOW))
 
 
 def close_all_except(kept: Collection[int]) -> None:

@@ -275,6 +275,10 @@ def command(
     )
     state_dir = StateDirectory(state or default_state_dir())
     with closing(state_dir), ExitStack() as stack:
+        if cluster:
+            from maxwell.cluster.jobs.tree_pool import JOBS_DIR, enable_overlays
+
+            cluster["may_mount"] = enable_overlays(state_dir.path / JOBS_DIR)
         is_new = not state_dir.database.exists()
         core_power = load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new)
         if fleet.node.core_power_mw is not None:
@@ -307,7 +311,7 @@ def command(
             total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS
         )
         if cluster and cluster["bundle"]:
-            _start_nats(cluster["bundle"], state_dir.path, stack)
+            _start_nats(str(cluster["bundle"]), state_dir.path, stack)
         server = Daemon(
             fleet.node,
             state_dir,
@@ -339,7 +343,7 @@ def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress,
     )
 
 
-def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
+def _cluster(url: str, name: str, state: Path) -> dict[str, object]:
     """Returns the cluster settings.
 
     Raises:

@@ -19,6 +19,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The file with the keys that encrypt jobs' environment variables."""
     bundle: str = ""
     """The directory from `maxwell cluster init`, if the node joins with one."""
+    may_mount: bool = False
+    """Whether the node has a mount namespace of its own."""
     idle_mw: int = 0
     """The node's idle power draw."""
     full_mw: int = 0

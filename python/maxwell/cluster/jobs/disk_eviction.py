@@ -28,7 +28,7 @@ async def evict_jobs(member: MemberContext, state: Path) -> None:
     reconciler = member.reconciler
     while True:
         await asyncio.sleep(INTERVAL_S)
-        if (trees := member.directories.trees).spares:
+        if (trees := member.directories.trees).spares or trees.shared:
             await asyncio.to_thread(trees.trim, is_disk_full=reconciler.health.has_storage_problem)
         if not reconciler.health.has_storage_problem:
             continue

@@ -13,6 +13,7 @@ from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.tasks import make_directory
 from maxwell.errors import NodeError
+from maxwell.executor.judge import quoted_after
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
 
 if TYPE_CHECKING:
@@ -37,17 +38,18 @@ def relocated(work: Submission, original: str, copy: Path) -> Submission:
     ends = r"""\s'"`:;,|&<>()"""
     mention = re.compile(rf"(?<![\w./~}}-])(?:{roots})(?=/([^{ends}]*)|[{ends}]|$)")
 
-    def move(text: str) -> str:
+    def move(text: str, *, is_script: bool = False) -> str:
         def convert(found: re.Match[str]) -> str:
             path = os.path.normpath(f"./{found[1] or ''}")
             is_absent = path.split("/")[0] == ".." or rules.find(path, is_directory=True)
-            return found[0] if is_absent and path != "." else str(copy)
+            new = quoted_after(text[: found.start()], str(copy)) if is_script else str(copy)
+            return found[0] if is_absent and path != "." else new
 
         return mention.sub(convert, text)
 
     process["folder"] = str(make_directory(copy, paths.workdir))
     if "judge" in process:
-        process["judge"] = move(str(process["judge"]))
+        process["judge"] = move(str(process["judge"]), is_script=True)
         process["judge_folder"] = str(copy)
     if requests_vm(process):  # The guest has its directory at the original path.
         if patterns and paths.workdir != ".":

@@ -1,33 +1,76 @@
-"""Keeps the directories of a batch's finished jobs for its next ones."""
+"""Gives a batch's jobs overlays of one tree, or else the directories of its finished jobs."""
 
 from __future__ import annotations
 
+import os
+import secrets
 import threading
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from maxwell.file_trees.archive.directory_walk import remove_tree
+from maxwell.file_trees.overlay import LAYERS_DIR, Overlay
 from maxwell.file_trees.reusable_tree import ReusableTree
+from maxwell.util.syscalls import unshare_mounts
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.util.clock import Clock
 
+JOBS_DIR: Final = "jobs"
+"""The parent of the jobs' working directories, relative to the node's state directory."""
 IDLE_S: Final = 30.0
 
 
-class TreePool:
-    """Holds spare trees in `directory`. Its methods block, and may run in several threads."""
+def enable_overlays(root: Path) -> bool:
+    """Enters a mount namespace if permitted, and restores the overlays of the node's last run.
 
-    def __init__(self, directory: Path, clock: Clock) -> None:
-        self._directory, self._clock = directory, clock
+    Call it before starting any thread or process. The mounts vanish with the last of those.
+    """
+    try:
+        unshare_mounts()
+    except OSError:
+        return False
+    for layers in root.glob(f"{LAYERS_DIR}/*"):
+        with suppress(OSError):  # Saving the job's results reports it.
+            Overlay(root / layers.name).mount()
+    return True
+
+
+class TreePool:
+    """Holds trees below `root`. Its methods block, and may run in several threads."""
+
+    def __init__(self, root: Path, clock: Clock, *, may_mount: bool) -> None:
+        self._root, self._directory, self._clock = root, root / "spare", clock
+        self._may_mount = may_mount
+        self._by_source: dict[Path, Path] = {}
+        """Omits the shared trees of earlier runs, which a power failure may have damaged."""
+        self.shared: Final = dict.fromkeys(root.glob("shared/*"), clock.monotonic_s())
         self.in_use: Final[dict[Path, ReusableTree]] = {}
         self.spares: Final[dict[ReusableTree, float]] = {}
         self._numbers = count()
         self._filling = threading.Lock()  # A job that waits for it may get a spare instead.
-        remove_tree(directory)
+        remove_tree(self._directory)
+
+    def mount(self, source: Path, path: Path) -> bool:
+        """Like `take`, but with an overlay. Returns False if this node cannot mount one."""
+        with self._filling:
+            if not self._may_mount:
+                return False
+            if (tree := self._by_source.get(source)) is None:
+                tree = self._root / "shared" / secrets.token_hex(8)
+                self.shared[tree] = self._clock.monotonic_s()
+                tree.mkdir(mode=0o700, parents=True)
+                self._by_source[source] = ReusableTree(source, tree).path
+            self.shared[tree] = self._clock.monotonic_s()
+            try:
+                Overlay(path).create(tree)
+            except OSError:
+                Overlay(path).dissolve()
+                return False
+            return True
 
     def take(self, source: Path, path: Path) -> None:
         """Gives an empty directory the contents of an archive, or raises `OSError`."""
@@ -45,6 +88,7 @@ class TreePool:
 
     def release(self, path: Path) -> None:
         """Moves a directory to the pool, if it was scanned after its job had exited."""
+        Overlay(path).dissolve()
         if (tree := self.in_use.pop(path, None)) and tree.changed is not None:
             with suppress(OSError):
                 self._directory.mkdir(mode=0o700, exist_ok=True)
@@ -53,6 +97,16 @@ class TreePool:
 
     def trim(self, *, is_disk_full: bool) -> None:
         """Deletes the trees that have been idle for `IDLE_S`, or whose space is needed."""
+        with self._filling, suppress(OSError):  # A link may vanish while it is read.
+            links = (layers / "lower" for layers in self._root.glob(f"{LAYERS_DIR}/*"))
+            used = {os.path.basename(os.path.realpath(link)) for link in links}
+            for path, since_s in self.shared.copy().items():
+                if path.name in used:
+                    self.shared[path] = self._clock.monotonic_s()
+                elif is_disk_full or self._clock.monotonic_s() - since_s >= IDLE_S:
+                    self._by_source = {k: v for k, v in self._by_source.items() if v != path}
+                    del self.shared[path]
+                    remove_tree(path)
         for tree, since_s in self.spares.copy().items():
             is_due = is_disk_full or self._clock.monotonic_s() - since_s >= IDLE_S
             if is_due and self.spares.pop(tree, None) is not None:

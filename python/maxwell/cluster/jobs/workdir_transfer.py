@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import hashlib
+import json
 import os
 import shutil
 import tarfile
@@ -13,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.relocation import portable_environment
-from maxwell.cluster.jobs.tree_pool import TreePool
+from maxwell.cluster.jobs.tree_pool import JOBS_DIR, TreePool
 from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
@@ -25,10 +27,13 @@ from maxwell.file_trees.archive.ignore_rules import IgnoreRules
 from maxwell.file_trees.archive.index import LARGE_BYTES, members_of
 from maxwell.file_trees.archive.largest_entry import exclusion_hint
 from maxwell.file_trees.archive.skipped_paths import SkippedPaths
+from maxwell.file_trees.overlay import Overlay
 from maxwell.file_trees.write_back.archive_reader import (
+    Manifest,
     extract_all,
     extract_changes,
     extract_merged,
+    files_of,
     has_same_entries,
 )
 from maxwell.file_trees.write_back.policy import Policy
@@ -52,13 +57,11 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
     from maxwell.file_trees.archive.directory_walk import TreeEntry
 
-JOBS_DIR: Final = "jobs"
-"""The parent of the jobs' working directories, relative to the node's state directory."""
 RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""
 FREE_BYTES_MIN: Final = 64 << 20
 """With less free disk space, undelivered results are deleted so that the node keeps working."""
-_OWN_DIRECTORY: Final = "'runs/{id}/{attempt}'"
+_OWN_DIRECTORY: Final = "'runs/{id}'"
 
 
 class PackedDirectory(NamedTuple):
@@ -96,13 +99,16 @@ class JobDirectories:
     Args:
         root: the parent of the jobs' working directories.
         uploads: stores the archives.
+        may_mount: whether `enable_overlays` has succeeded.
     """
 
-    def __init__(self, root: Path, uploads: UploadStore) -> None:
+    def __init__(self, root: Path, uploads: UploadStore, *, may_mount: bool = False) -> None:
         self._root = root
         self._undelivered = root / "undelivered"
+        self._delivered = root / "delivered"
+        """Has a manifest for each task, of the files that its attempts have returned."""
         self._uploads = uploads
-        self.trees: Final = TreePool(root / "spare", uploads.clock)
+        self.trees: Final = TreePool(root, uploads.clock, may_mount=may_mount)
 
     def pack_for_vm(
         self,
@@ -159,11 +165,20 @@ class JobDirectories:
             ) from error
         return PackedDirectory(digest, skipped.warnings(NOT_COPIED))
 
-    def unpack(self, digest: str, name: str, baseline: str = "", *, reuses: bool = False) -> Path:
+    def unpack(
+        self,
+        digest: str,
+        name: str,
+        baseline: str = "",
+        *,
+        reuses: bool = False,
+        is_vm: bool = False,
+    ) -> Path:
         """Creates a fresh working directory for one attempt of a job.
 
         `baseline` is the submitted archive, which an archive of changes needs. With `reuses`, a
-        large directory passes from job to job.
+        large directory comes from the pool. A VM gets no overlay, because its write-back needs
+        `fsync`, and may be recovered from outside the node.
 
         Raises:
             MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
@@ -174,7 +189,8 @@ class JobDirectories:
             self._root.mkdir(mode=0o700, exist_ok=True)
             directory.mkdir(mode=0o700)
             if reuses and digest == baseline and source.stat().st_size >= LARGE_BYTES:
-                self.trees.take(source, directory)
+                if is_vm or not self.trees.mount(source, directory):
+                    self.trees.take(source, directory)
             elif digest == baseline or (deleted := deleted_paths(source)) is None:
                 extract_all(source, directory)
             else:
@@ -194,7 +210,7 @@ class JobDirectories:
         """
         directory, changes = self._root / name, None
         rules, report = IgnoreRules(patterns), Report()
-        untouched = set[str]()
+        untouched, overlay = set[str](), Overlay(directory)
 
         def is_excluded(entry: TreeEntry) -> bool:
             if entry.path in untouched:
@@ -208,8 +224,11 @@ class JobDirectories:
             members = members_of(self._uploads.link_as(baseline, ""))
             if tree := self.trees.in_use.get(directory):
                 untouched = members.keys() - tree.scan()
+            elif overlay.exists():
+                untouched = members.keys() - overlay.scan(members)
             changes = ChangeFilter(members[path] for path in members.keys() - untouched)
         try:
+            overlay.require_mount()
             digest, skipped = self._archive(directory, is_excluded, changes=changes)
         except Exception as cause:
             error = f"results not saved: {as_job_error(cause).message}"
@@ -266,7 +285,7 @@ class JobDirectories:
             vm: applies the rules for a VM, whose deletions and symlinks are written back too.
             patterns: the exclusion patterns with which the directory was archived.
             is_confined: protects git's settings and ignore files, as for a VM.
-            is_task: makes a conflict an error.
+            is_task: makes a conflict an error, and replaces the files of its earlier attempts.
             store: has the archive of changes, if the node's own store had no room.
 
         Raises:
@@ -289,6 +308,10 @@ class JobDirectories:
                 allows_outside_links=vm is not None,
                 reuses_conflict_copies=True,
             )
+            record = self._delivered / hashlib.sha256(bytes(directory / job)).hexdigest()
+            earlier: Manifest = {}
+            with suppress(OSError, ValueError):  # Without a record, both versions are kept.
+                earlier = json.loads(record.read_bytes()) if is_task else {}
             reported, is_complete = extract_changes(
                 source,
                 submitted,
@@ -298,7 +321,12 @@ class JobDirectories:
                 patterns=patterns,
                 deleted=deleted,
                 failed=failed,
+                superseded=earlier,
             )
+            if is_task:
+                with suppress(OSError):
+                    self._delivered.mkdir(mode=0o700, parents=True, exist_ok=True)
+                    record.write_text(json.dumps(earlier | files_of(source)))
             error = failed.failure("some results not written back", PROTECTED)
             if is_task and not error and any(line.startswith(RENAMED) for line in reported):
                 error = f"{RENAMED}; use a directory for each, such as --workdir {_OWN_DIRECTORY}"
@@ -324,7 +352,8 @@ class JobDirectories:
     def expire(self) -> None:
         """Deletes undelivered results that are too old or whose space is needed, oldest first."""
         clock = read_clock(self._root.parent, self._uploads.clock)
-        retained = sorted((path.stat().st_mtime, path) for path in self._undelivered.glob("*"))
+        paths = (*self._undelivered.glob("*"), *self._delivered.glob("*"))
+        retained = sorted((path.stat().st_mtime, path) for path in paths)
         for modified_s, path in retained:
             if clock.age_s(modified_s) > RETAIN_DAYS * 86_400 or self._is_disk_low():
                 remove_tree(path)
@@ -364,6 +393,7 @@ class JobDirectories:
                 self._undelivered.mkdir(mode=0o700, parents=True, exist_ok=True)
                 target = target or Path(tempfile.mkdtemp(dir=self._undelivered)) / path.name
                 target.parent.mkdir(mode=0o700, exist_ok=True)
+                Overlay(path).dissolve()
                 (os.rename if path.is_dir() else os.link)(path, target)
                 return [f"the {what} are kept for {RETAIN_DAYS} days in {target}"]
         return []

@@ -21,7 +21,7 @@ from maxwell.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.file_trees.archive.index import cached_by_file, members_of
 from maxwell.file_trees.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.file_trees.archive.untrusted import require_end_marker
-from maxwell.file_trees.write_back.baseline import Baseline, Fingerprint
+from maxwell.file_trees.write_back.baseline import Baseline, Fingerprint, read_fingerprint
 from maxwell.file_trees.write_back.policy import Policy
 from maxwell.file_trees.write_back.report import NOT_DELETED, NOT_WRITTEN, Report
 from maxwell.file_trees.write_back.writer import WriteBack
@@ -90,12 +90,14 @@ def extract_changes(
     is_origin: bool = True,
     deleted: Iterable[str] | None = None,
     failed: SkippedPaths | None = None,
+    superseded: Manifest | None = None,
 ) -> tuple[list[str], bool]:
     """Writes back the differences between a job's final archive and the one that it received.
 
     Unless `root` is the directory that was archived (`is_origin`), a file that is missing from it
     does not count as deleted. If `source` omits unchanged files, `deleted` must list the job's
-    deletions. `failed` receives the paths that could not be written.
+    deletions. `failed` receives the paths that could not be written. Files that still match
+    `superseded` are replaced without a conflict.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -107,6 +109,10 @@ def extract_changes(
     """
     before, copied = _with_versions(before) if isinstance(before, dict) else _read_versions(before)
     baseline = Baseline(copied=copied, patterns=patterns)
+    for path, entry in (superseded or {}).items():
+        with suppress(OSError):
+            if (version := _fingerprint(entry)).matches(read_fingerprint(root / path)):
+                baseline.written[os.fsencode(path)] = version
     if not is_origin:
         baseline.absent = set(baseline.copied)
     writer = WriteBack(str(root), baseline, policy, Report(), protected)
@@ -127,6 +133,12 @@ def extract_changes(
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)
     return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
+
+
+def files_of(source: Path) -> Manifest:
+    """Returns an archive's files and symlinks."""
+    with tarfile.open(source, "r:") as archive:
+        return {path: _describe(member) for path, member in _members(archive) if not member.isdir()}
 
 
 def _with_versions(manifest: Manifest) -> tuple[Manifest, dict[bytes, Fingerprint]]:
