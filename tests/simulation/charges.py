@@ -102,14 +102,12 @@ def invoice(attempt):
     return Bounds(0 if may_be_lost else price, price)
 
 
-def unconfirmed_max(attempt, *, is_replaced=False):
+def unconfirmed_max(attempt):
     """Returns the micro-dollars that may stay unconfirmed: those of a crashed attempt's last calls.
 
     One call may have been in flight, and the cost of the previous one still on its way.
     """
-    if not (
-        is_replaced or attempt.has_crashed or attempt.has_lost_cell or attempt.node.is_destroyed
-    ):
+    if not (attempt.has_crashed or attempt.has_lost_cell or attempt.node.is_destroyed):
         return 0
     bounds = [step.bound for step in attempt.job.script.steps if isinstance(step, Call)]
     return sum(bound.cost_microusd for bound in bounds[: attempt.asked][-2:])

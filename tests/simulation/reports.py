@@ -55,13 +55,13 @@ def _attempts(jobs):
     return [attempt for job in jobs for attempt in job.attempts]
 
 
-def _bill_problems(name, cost_microusd, unconfirmed_microusd, attempts, replaced=()):
+def _bill_problems(name, cost_microusd, unconfirmed_microusd, attempts):
     """The invoice is between the confirmed part and the whole, and little is unconfirmed."""
     invoice = charges.total(map(charges.invoice, attempts))
     shown = f"{name} shows {cost_microusd:,} microUSD, {unconfirmed_microusd:,} of them unconfirmed"
     if cost_microusd - unconfirmed_microusd > invoice.most or cost_microusd < invoice.least:
         yield "true bill", f"{shown}, for an invoice of {invoice}"
-    most = sum(charges.unconfirmed_max(one, is_replaced=one in replaced) for one in attempts)
+    most = sum(map(charges.unconfirmed_max, attempts))
     if not 0 <= unconfirmed_microusd <= most:
         yield "confirmed bill", f"{shown}, but at most {most:,} were in flight"
 
@@ -101,10 +101,8 @@ async def _job_problems(world, job, via):
             yield "no job is lost", f"node {via.name} does not find {job}"
         return
     jobs, bill = job.members.values() if job.is_batch else [job], total(status.models)
-    # A node that returns corrects accounts and batches, but not a single job that has left it.
-    replaced = [attempt for attempt in job.attempts[:-1] if attempt.node.has_had_faults]
     amounts = bill.cost_microusd, bill.unconfirmed_microusd
-    for problem in _bill_problems(job, *amounts, _attempts(jobs), replaced):
+    for problem in _bill_problems(job, *amounts, _attempts(jobs)):
         yield problem
     folder = None if job.home.is_destroyed else world.root / "work"
     if (status.outcome, status.exit_code) == ("finished", 0):

@@ -155,3 +155,25 @@ async def test_retry_repeats_a_task_that_failed_after_leaving_a_silent_node(worl
     batch.scripts = {1: Script((CALL,))}
     assert (await retry(batch, a)).batch.failures == {}
     await assert_one_bill(batch, a)
+
+
+@pytest.mark.parametrize(("victim", "has_ended"), [("a", False), ("b", True)])
+@simulated
+async def test_returning_node_corrects_a_job_that_has_left_it(world, victim, has_ended):
+    a, b = await funded_cluster(world, "ab")
+    lost, other = (a, b) if victim == "a" else (b, a)
+    script = Script((CALL, Sleep(1 if has_ended else 25)))
+    async with drained(other):
+        job = await world.submit(a, "job", script, kind="carried", restart="lost")
+        await world.until(lambda: job.invoice_microusd)
+    world.nats.partition(victim)
+    lost.has_had_faults = True
+    await world.running(job, 2)
+    status = await (world.wait if has_ended else world.status)(job, other)
+    assert total(status.models).unconfirmed_microusd == CALL.bound.cost_microusd
+    world.nats.heal(victim)
+    await status_when(job, lambda status: not total(status.models).unconfirmed_microusd, other)
+    for via in (a, b):
+        bill = total((await world.wait(job, via)).models)
+        assert (bill.calls, bill.failed, bill.unconfirmed_microusd) == (2, 0, 0)
+        assert bill.cost_microusd == job.invoice_microusd

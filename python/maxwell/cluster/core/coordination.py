@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error, killed_row
+from maxwell.cluster.core.lost_bills import with_lost_bill
 from maxwell.cluster.core.placement import rank_coordinators
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ class Coordination:
             actions.append(self._cache.write(killed_row(row)))
         else:
             # The failed node may have resumed a VM's checkpoint, so no other node may.
-            row = vm_rows.restarted(row, f"node {row.node} went down")
+            row = vm_rows.restarted(with_lost_bill(row), f"node {row.node} went down")
             row = replace(row, refused=(), losses=0, retry_delay_ns=0, evacuated_from="")
             actions.append(
                 self._assignment.offer(replace(row, reason=f"node {row.node} is unreachable"))

@@ -16,6 +16,7 @@ from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
 from maxwell.records.attempts import AttemptHistory, loss_delay_ns
+from maxwell.records.model_bill import Bill
 from maxwell.records.task_results import RESULT_DAYS
 from maxwell.units import NS_PER_S, format_bytes, format_energy
 
@@ -135,8 +136,8 @@ def attempt_history(row: JobRow) -> AttemptHistory:
 def killed_row(row: JobRow, clock: Clock | None = None) -> JobRow:
     """Ends a job that has a `kill_reason`, and no process that could report its exit."""
     row = replace(row, state="ended", ending="", refused=(), reason="")
-    # Readers of the record add the cost of a VM's earlier attempts.
-    return replace(row, ending=_encode(process_of(replace(row, vm=None), clock)).decode())
+    process = process_of(replace(row, vm=None, overbilled=()), clock)  # Readers apply both.
+    return replace(row, ending=_encode(process).decode())
 
 
 def with_row_details(process: api.Process, row: JobRow) -> api.Process:
@@ -333,7 +334,10 @@ def without_results(process: api.Process, reason: str) -> api.Process:
 
 
 def with_job_cost(process: api.Process, row: JobRow) -> api.Process:
-    """Applies an attempt's discount, and adds the cost of the attempts that its VM continued."""
+    """Applies corrections and a discount, and adds the cost of attempts that a VM continued."""
+    if row.overbilled:
+        bill = Bill((*(one.negated() for one in row.overbilled), *process.models))
+        process = replace(process, models=tuple(bill.models()))
     if discount := discount_credits(process.energy_uj, process.paid_credits, row.discount_ppm):
         process = replace(process, paid_credits=process.paid_credits - discount)
     return process if row.vm is None else with_cost(process, row.vm.cost)

@@ -15,6 +15,7 @@ from maxwell.cluster.core.job_status import (
     killed_row,
     name_taken_error,
 )
+from maxwell.cluster.core.lost_bills import with_true_bill
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
 from maxwell.records.attempts import BACKOFF_RESET_NS, loss_delay_ns, retry_delay_ns
 
@@ -168,8 +169,9 @@ class OwnedJobs:
         """Stops the local process of a job that is no longer assigned to this node."""
         if not attempt.is_active:
             row = self._cache.rows.get(name)
-            if row is not None and row.id == attempt.id and _with_billed_pid(row, attempt) != row:
-                actions.append(self._cache.write(_with_billed_pid(row, attempt)))
+            billed = row and with_true_bill(_with_billed_pid(row, attempt), attempt)
+            if billed is not None and billed.id == attempt.id and billed != row:
+                actions.append(self._cache.write(billed))
             else:
                 del self._cache.attempts[name]
         elif not attempt.is_stopping:

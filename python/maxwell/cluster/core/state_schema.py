@@ -11,6 +11,7 @@ import msgspec
 
 from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.model_bill import ModelBill
 
 QUEUE_SCHEMA: Final = 5
 """The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
@@ -319,6 +320,10 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The model providers that a node must have configured to run the job."""
     awaits_space: bool = False
     """Whether the results wait until `directory_node` can write to its disk again."""
+    lost_bills: tuple[tuple[int, tuple[ModelBill, ...]], ...] = ()
+    """The fence and last `usage.models` of attempts on failed nodes. An older node may drop it."""
+    overbilled: tuple[ModelBill, ...] = ()
+    """By how much those proved too high when their nodes returned. Also droppable."""
 
     @property
     def is_placeholder(self) -> bool:

@@ -1,0 +1,36 @@
+"""Corrects the model bill of a job that has left a silent node, once that node returns.
+
+Later attempts inherit the last checkpoint, in which calls in flight have their maximum cost, and
+their limits keep counting that. The jobs of a batch are corrected by `task_charges` instead.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.records.model_bill import Bill
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.attempts import LocalAttempt
+    from maxwell.cluster.core.state_schema import JobRow
+
+LOST_BILLS_MAX: Final = 4
+
+
+def with_lost_bill(row: JobRow) -> JobRow:
+    """Records the bill that is assumed for the current attempt, whose node has failed."""
+    if row.batch or not row.usage.models:
+        return row
+    lost = (*row.lost_bills, (row.fence, row.usage.models))
+    return replace(row, lost_bills=lost[-LOST_BILLS_MAX:])
+
+
+def with_true_bill(row: JobRow, attempt: LocalAttempt) -> JobRow:
+    """Replaces the bill that was assumed for an attempt that has ended, if any."""
+    lost = dict(row.lost_bills)
+    if attempt.usage is None or (assumed := lost.pop(attempt.fence, None)) is None:
+        return row
+    excess = Bill((*row.overbilled, *assumed, *(one.negated() for one in attempt.usage.models)))
+    return replace(row, lost_bills=tuple(lost.items()), overbilled=tuple(excess.models()))
