@@ -17,6 +17,7 @@ from maxwell.errors import MaxwellError, NodeError
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import drain, drained, funded_cluster, join, status_when
+from simulation.test_takeover import replace_machine
 from simulation.world import J
 
 WRITES = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
@@ -213,3 +214,17 @@ async def test_grant_reads_no_result_and_a_pinned_job_has_none(world):
     await world.wait(await world.submit(a, "pinned", Script(), kind="command"))
     with pytest.raises(MaxwellError, match="no stored results"):
         await download(world, a, "pinned")
+
+
+@simulated
+async def test_finished_job_is_explained_without_its_machine(world):
+    a, b, c = await funded_cluster(world, "abc")
+    async with drained(b), drained(c):
+        await world.wait(await world.submit(a, "j", Script((Write("out"),)), kind="carried"))
+    await asyncio.sleep(5)
+    a.destroy()
+    await asyncio.sleep(45)
+    assert (await b.client.ask(requests.why("j"))).startswith("j finished")
+    await b.client.remove(a)
+    for node in (await replace_machine(world, a), b):
+        assert (await node.client.ask(requests.why("j"))).startswith("j finished")

@@ -51,7 +51,7 @@ from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission
 from maxwell.daemon.rpc.ledger_messages import Ledgers, ListHoldings
-from maxwell.errors import ConfigError, NodeError
+from maxwell.errors import ConfigError, MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -424,8 +424,21 @@ class ClusterHandlers(LocalHandlers):
         return found.awaits_its_node and self._locator.is_lost(found)
 
     async def why(self, request: Request) -> Response:
-        """Returns a text explanation of a process's state."""
+        """Returns a text explanation of a process's state, or a summary if its node is gone."""
         row = await self._locator.job(request)
+        try:
+            return await self._explain(request, row)
+        except MaxwellError as error:
+            row = row or await self._pruned_job(request)
+            if error.code not in ("MX2002", "MX2031") or not row or row.state != "ended":
+                raise
+        from maxwell.observe.process_list_format import short_bill
+
+        note = f"no further details: node {row.node} is down or no longer has them\n"
+        text = "\n".join((*short_bill(self._lister.status_of(row)), note))
+        return Response(text + describe_history(row), media_type="text/plain")
+
+    async def _explain(self, request: Request, row: JobRow | None) -> Response:
         if row and (status := self._lister.status_of(row)).cause == "results_missing":
             lines = (f"{row.name} exited; {status.reason}", *status.warnings, "")
             return Response("\n".join(lines), media_type="text/plain")
