@@ -113,6 +113,12 @@ def test_home_directory_is_not_uploaded(tmp_path, monkeypatch):
         pack(tmp_path, tmp_path / "upload.tar")
 
 
+def test_refused_bytecode_is_not_a_missing_result(tmp_path):
+    archive = write_tar(tmp_path / "results.tar", entry(".venv/lib/__pycache__/m.pyc", b"x"))
+    assert write_results(archive, b"{}", tmp_path / "local", "job") == ([], True)
+    assert not os.listdir(tmp_path / "local")
+
+
 def test_results_cannot_write_outside_the_directory_or_into_git(tmp_path):
     hostile = [entry(name, b"x") for name in ("../escaped", ".git/hooks/pre-commit", "kept")]
     archive = write_tar(tmp_path / "results.tar", *hostile)

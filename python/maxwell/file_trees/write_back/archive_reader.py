@@ -21,7 +21,12 @@ from maxwell.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.file_trees.archive.index import cached_by_file, members_of
 from maxwell.file_trees.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
 from maxwell.file_trees.archive.untrusted import require_end_marker
-from maxwell.file_trees.write_back.baseline import Baseline, Fingerprint, read_fingerprint
+from maxwell.file_trees.write_back.baseline import (
+    Baseline,
+    Fingerprint,
+    is_bytecode_cache,
+    read_fingerprint,
+)
 from maxwell.file_trees.write_back.policy import Policy
 from maxwell.file_trees.write_back.report import NOT_DELETED, NOT_WRITTEN, Report
 from maxwell.file_trees.write_back.writer import WriteBack
@@ -207,6 +212,8 @@ def _put_changes(
 
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
     if refusal := writer.filter.refusal(path, member_type(member)):
+        if is_bytecode_cache(path) and (member.isdir() or path.endswith(".pyc")):
+            return
         if refusal.is_protected:  # The node then keeps the results.
             raise OSError(errno.EPERM, refusal.reason)
         writer.report.add(NOT_WRITTEN, refusal.reason, refusal.path)
