@@ -127,6 +127,7 @@ def test_only_conflicting_results_fail_a_task(home):
     for text, failed in ((same, 0), ("echo $0 >> shared", 1)):
         ended = home.submit(["sh", "-c", text, "{id}"], tasks=TASKS, carry=True).wait()
         assert (ended.exit_code, ended.batch.failed) == (failed, failed)
+    assert "give each task a directory" in home.process(ended.name).why()
     assert sorted(path.read_text() for path in Path().glob("shared*")) == ["a\n", "b\n"]
 
 

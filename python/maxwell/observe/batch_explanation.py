@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.batches import member_name
+from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.observe.batch_format import task_counts
 from maxwell.observe.call_table import label
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
@@ -123,6 +124,8 @@ def _retry_advice(batch: Process, first: str) -> str:
     command = f"maxwell retry {shlex.quote(batch.name)}"
     if batch.cause == "node_lost":
         return f"start node {batch.node}; if it is gone, submit the batch again, with --carry"
+    if failures == [RENAMED]:
+        return "next time, give each task a directory, such as --workdir 'runs/{id}'"
     for node in progress.silent_nodes:
         first += f"start node {node} or remove it with `maxwell node rm {node}`, and then "
     if "loop" in progress.failures:

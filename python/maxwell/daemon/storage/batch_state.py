@@ -17,6 +17,7 @@ from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.node_tallies import NodeTally, avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.daemon.storage.step_totals import StepTotals, extended_curve
+from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.model_bill import NO_CALLS_WARNING, Bill, ModelBill, total
 from maxwell.records.task_results import CurvePoint
@@ -237,6 +238,8 @@ def _is_overruled(result: TaskResult) -> bool:
 
 
 def _failure_group(exited: Process | None, result: TaskResult) -> str:
+    if result.reason.startswith(RENAMED):
+        return RENAMED
     # Other reasons quote amounts and times, which differ between jobs.
     has_group = result.cause in {"exited", "wrong_answer"} or (
         exited and total(exited.models).blocker
