@@ -28,6 +28,7 @@ from support.provider import ANSWER, serving
 NAMES = ("box-1", "box-2", "box-3")
 TASKS = [f"t{number}" for number in range(150)]
 MINI = r"""#!/bin/sh -e
+test "$MSWEA_CONFIGURED"
 for prompt in "Plan $MAXWELL_TASK_ID" "$MAXWELL_TASK_PROMPT"; do
     reply=$(curl -fsS "$OPENAI_BASE_URL/chat/completions" --oauth2-bearer "$OPENAI_API_KEY" --json \
         '{"model":"gpt-4.1","max_tokens":500,"messages":[{"role":"user","content":"'"$prompt"'"}]}')
@@ -118,7 +119,7 @@ def test_survivor_delivers_every_result_and_the_bill(tmp_path_factory, request, 
 
     lines = [f"{task},Solve {task} [[hold={n >= 50:d}]]\n" for n, task in enumerate(TASKS)]
     (submitter.disk / "project/tasks.csv").write_text("id,prompt\n" + "".join(lines))
-    recipe = documented("batches", "^export MSWEA_CONFIGURED[^`]*")
+    recipe = documented("batches", "^mkdir -p swe[^`]*")
     submitter.run("cd project\n" + recipe.replace("--wait", "--carry --restart lost"))
 
     def delivered() -> set[str]:

@@ -66,7 +66,8 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     is_flag=True,
     help="Allow a command to run on any cluster node, using that node's programs and "
     "environment. The working directory is copied there, and changes are copied back on "
-    "exit. Most VMs can move between nodes without it. Ignored outside a cluster.",
+    "exit. Most VMs can move between nodes without it. Outside a cluster, the command runs "
+    "in place, with the node's environment.",
 )
 @json_option
 @node_option
