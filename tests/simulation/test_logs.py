@@ -8,6 +8,7 @@ from maxwell.api.log_files import STDOUT, frame, log_path
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.client import requests
 from simulation.client import NoReplyError
+from simulation.machine.programs import Call, Script
 from simulation.scenario import simulated
 from simulation.steps import IDLE, drained, funded_cluster
 
@@ -39,3 +40,13 @@ async def test_incomplete_log_of_a_portable_job_ends_with_a_note(world):
 async def test_incomplete_log_of_a_pinned_job_is_an_error(world):
     with pytest.raises(NoReplyError, match="cut short"):
         await read_while_its_node_fails(world, kind="command")
+
+
+@simulated
+async def test_job_warns_that_a_full_disk_has_cut_its_logs(world):
+    (node,) = await world.cluster("a", is_member=False)
+    job = await world.submit(node, "job", Script((Call(),)), kind="command")
+    await world.until(lambda: job.invoice_microusd)
+    node.disk.is_on_reserve = True
+    warnings = {text.partition(":")[0] for text in (await world.wait(job)).warnings}
+    assert {"its log is incomplete", "its call log is incomplete"} <= warnings

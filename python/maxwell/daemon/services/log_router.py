@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.rpc.messages import RpcRequest
     from maxwell.daemon.storage.audit_log import AuditLog
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.util.clock import Clock
 
@@ -88,7 +89,7 @@ class DaemonJournal(Journal):
             call = replace(call, started_unix_ns=self._clock.wall_ns())
         length = self.calls.write(entry.number, STDOUT, encode_step(entry.number, call))
         if length is None:
-            self.warn(t_ns, f"{process}: {self.calls.write_errors[entry.number]}")
+            self._warn_of_gap(t_ns, entry, "call log", self.calls.write_errors[entry.number])
         elif not call.unfinished:
             self._channel.put(LogAppended(entry.number, length), can_wait=True)
 
@@ -109,7 +110,13 @@ class DaemonJournal(Journal):
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
         elif (why := self.logs.write_errors.get(entry.number)) is not None:
-            self.warn(t_ns, f"{process}: {why}")
+            self._warn_of_gap(t_ns, entry, "log", why)
+
+    def _warn_of_gap(self, t_ns: int, entry: ProcessEntry, log: str, why: str) -> None:
+        """The log itself gets a note only if a later write succeeds."""
+        self.warn(t_ns, f"{entry.name}: {why}")
+        if (warning := f"its {log} is incomplete: {why}") not in entry.warnings:
+            entry.warnings.append(warning)
 
     def open_stdout(self, process: str) -> IO[bytes]:
         assert self._process_table is not None
