@@ -15,6 +15,7 @@ import pytest
 
 from daemon.test_disk_failures import fill, small
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
+from maxwell.cluster.transport.bundle_writer import write_bundles
 from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import MaxwellError
 from maxwell.file_trees.write_back.writer import WriteBack
@@ -58,6 +59,14 @@ class Job:
 @pytest.fixture
 def job(tmp_path):
     return Job(tmp_path)
+
+
+def test_cluster_credentials_are_not_carried(job):
+    write_bundles(job.home / "cluster", ["localhost"])
+    job.start("cp -r cluster/localhost box; mkdir own; touch own/bundle.json own/authority.json")
+    assert [path.name for path in job.work.iterdir()] == ["own"]
+    assert "credentials" in job.directories.pack(job.home).warnings[0]
+    assert job.finish("touch out") == ""
 
 
 def test_internal_links_arrive_and_external_ones_are_named(job):

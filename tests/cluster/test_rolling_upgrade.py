@@ -4,6 +4,7 @@
 which shows how often it ran.
 """
 
+import json
 import re
 import shutil
 import signal
@@ -18,10 +19,10 @@ from cluster.old_release import AAC8372, R4F4F232, R8F54533
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.cluster.transport.permissions import node_permissions
 from maxwell.errors import GrantError, MaxwellError
 from maxwell.records.model_bill import total
 from maxwell.version import __version__
-from support.guests import REPOSITORY
 from support.program import await_true, maxwell
 from support.provider import serving
 
@@ -82,9 +83,14 @@ class Deployment:
         await_true(f"all see {versions}", lambda: all(map(is_seen_by, self.nodes.values())))
 
     def update_permissions(self):
-        """Reloads the server with the current manual's permissions, which allow the work queue."""
+        """Reloads the server with the current permissions, which allow the work queue."""
         config = self.root / "nats/nats.conf"
-        old, new = map(permissions, (self.release.directory, REPOSITORY))
+        users = [
+            {"user": name, "password": "secret", "permissions": node_permissions(name)}
+            for name in NAMES
+        ]
+        old = permissions(self.release.directory)
+        new = f"authorization {json.dumps({'users': users})}"
         config.write_text(config.read_text().replace(old, new))
         self.nats.signal(signal.SIGHUP)
         log = config.with_suffix(".log")
@@ -246,6 +252,25 @@ def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, order):
     for node in nodes.values():
         audit = maxwell("audit", str(node.state), cwd=tmp_path)
         assert audit.code == 0, audit.err
+
+
+@needs(R8F54533)
+def test_old_nodes_run_jobs_from_a_directory_with_an_active_environment(tmp_path, monkeypatch):
+    (work := tmp_path / "work").joinpath(".venv").mkdir(parents=True)
+    with ExitStack() as stack:
+        deployment = Deployment(tmp_path, stack, R8F54533)
+        deployment.update_permissions()
+        deployment.upgrade("b", lambda: None)
+        nodes = deployment.nodes
+        set_draining(list(nodes.values()), "b", on=True)
+        monkeypatch.setenv("VIRTUAL_ENV", str(work / ".venv"))
+        for via, home in ("ba", "bb", "aa"):
+            client, warnings = nodes[via].client, []
+            client.on_warning = warnings.append
+            terms = {"cwd": work, "carry": True, "account": f"default@{home}", "funds": "20 J"}
+            status = client.submit(["touch", via + home], **terms).wait()
+            assert (status.exit_code, (work / (via + home)).exists()) == (0, True)
+            assert "virtual environment" in str([*warnings, *status.warnings])
 
 
 def suspend_vm(node, name, directory, **terms):

@@ -99,6 +99,36 @@ def test_forwarded_batch_escalates_with_a_script_above_its_directory(cluster, ho
     assert Path("got/runs/b/out").read_text() == "large\n"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_task_restarts_if_its_node_is_lost_during_the_judge(tmp_path, monkeypatch, number):
+    (work := tmp_path / "work").mkdir()
+    monkeypatch.chdir(work)
+    Path("agent.py").write_text(AGENT)
+    mark = tmp_path / "judging"
+    check = script(work / "check.sh", f"#!/bin/sh\nmkdir {mark} && sleep 600\ntouch judged")
+    terms = {"judge": str(check), "total_spend_max": "1USD", "restart": "lost", "carry": True}
+    with (
+        deploy("cluster", tmp_path) as cluster,
+        connect_sync(cluster.home.state) as home,
+        serving() as provider,
+    ):
+        env = provider.environ("openai") | {"CALL": json.dumps(one_cent_call()[-1]), "V": ""}
+        command = [sys.executable, "-IS", "agent.py", "{id}"]
+        batch = home.submit(command, tasks=TASKS[:1], env=env, **terms)
+        await_true("the judge runs", mark.exists)
+        cluster.worker.stop(number)
+        home.drain("home", on=False)
+        assert batch.wait().exit_code == 0, [*batch.tasks()]
+        assert Path("judged").exists()
+        cluster.worker.start()
+        cluster.worker.await_ready()
+        cluster.home.await_members("worker")
+        (task,) = batch.tasks()
+        assert task.result.cost_microusd == provider.invoice.total_microusd == 20_000
+        assert "0.0200 USD" in cluster.home.request("report")
+
+
 def test_excluded_workdir_is_rejected(home):
     with pytest.raises(ConfigError, match="would return no results"):
         home.submit(["true"], tasks=TASKS, carry=True, cwd="runs/{id}", exclude=["runs"])

@@ -1,12 +1,20 @@
 """A node that is broken or lost uses up neither a batch's tasks nor their escalation steps."""
 
+import asyncio
+
 import pytest
+from msgspec.structs import replace
 
 from maxwell.client import cluster_nodes, requests
+from maxwell.gateway.shared.billing_ipc import Settle
+from maxwell.records.model_bill import total
+from simulation.jobs import Job
+from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.programs import Attempt, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
 from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
+from simulation.test_one_bill import assert_one_bill
 
 SLOW = Script((Sleep(12),))
 WRITING = Script((Sleep(12), Write("out{MAXWELL_INDEX}{MAXWELL_TASK_M}")))
@@ -32,10 +40,10 @@ def broken(monkeypatch):
     return nodes
 
 
-async def escalate(world, home, count):
+async def escalate(world, home, count, script=WRITING):
     """Submits tasks that the second step solves. The audit sees each attempt as another job."""
     terms = {"command": ["simulated-program", "j", "{m}"], "escalate": "m=wrong,right"}
-    batch = define(world, home, WRITING, count, parallel=6, **terms)
+    batch = define(world, home, script, count, parallel=6, **terms)
     member = batch.member
 
     def fresh_member(index):
@@ -138,3 +146,58 @@ async def test_last_task_keeps_its_step_although_no_other_node_is_busy(world, br
     await a.client.ask(cluster_nodes.drain("a", on=False))
     assert (await world.wait(batch)).exit_code == 0
     assert [one.node for one in (await results(batch, b))[0].history] == ["b", "a", "b"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("after", [0, 8])
+@pytest.mark.parametrize("bad", ["b", "ab"])
+@simulated
+async def test_rejected_key_ends_a_batch_only_if_no_node_works(world, monkeypatch, bad, after):
+    to_engine = ScriptedGateway._to_engine
+
+    def blame_key(self, number, message):
+        if isinstance(message, Settle) and message.call.failed:
+            message = replace(message, call=replace(message.call, blocker="key"))
+        to_engine(self, number, message)
+
+    def script_on(job, node):
+        is_rejected = node.name in bad and int(job.name[2:]) > after
+        return Script((CALL._replace(answers=("rejected",)),)) if is_rejected else job.script
+
+    monkeypatch.setattr(ScriptedGateway, "_to_engine", blame_key)
+    monkeypatch.setattr(Job, "script_on", script_on)
+    a, _ = await funded_cluster(world, "ab")
+    status = await world.wait(await world.send(define(world, a, Script((CALL,)), 24, parallel=4)))
+    if bad == "b":
+        assert (status.batch.cancelled, [*status.batch.avoided_nodes]) == (0, ["b"])
+    else:
+        assert status.cause == "provider_key"
+    assert status.batch.failed <= 8
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victim", ["a", "b"])
+@pytest.mark.parametrize("fault", ["destroy", "crash", "pause"])
+@simulated
+async def test_steps_agree_with_the_bill_after_a_loss(world, broken, victim, fault):
+    a, b = await funded_cluster(world, "ab")
+    lost, other = (a, b) if victim == "a" else (b, a)
+    batch = await escalate(world, a, 4, Script((CALL,) * 3))
+
+    async def check():
+        await assert_one_bill(batch, other)
+        status = await world.status(batch, other)
+        steps = status.batch.steps
+        assert sum(step.cost_microusd for step in steps) == total(status.models).cost_microusd
+        assert [(step.unsolved, step.solved) for step in steps] == [(4, 0), (0, 4)]
+
+    await world.until(lambda: len(running(world)) == 4)
+    await asyncio.sleep(1.5 * CALL.duration_s)
+    getattr(lost, fault)()
+    await await_holder(other)
+    assert total((await world.wait(batch, other)).models).unconfirmed_microusd
+    await check()
+    lost.resume()
+    await (other.client.remove(lost) if fault == "destroy" else join(lost))
+    await await_holder(other if fault == "destroy" else a, other)
+    await check()

@@ -8,6 +8,7 @@ import pytest
 from maxwell.client import requests
 from maxwell.observe.batch_explanation import retry_hint
 from maxwell.records.model_bill import total
+from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -143,8 +144,9 @@ async def test_no_retry_is_advised_for_a_batch_that_was_pinned_to_a_lost_node(wo
     assert "--carry" in hint
 
 
+@pytest.mark.parametrize("funds", ["10 J", "20 J"])
 @simulated
-async def test_retry_repeats_a_task_that_failed_after_leaving_a_silent_node(world):
+async def test_retry_repeats_a_task_that_failed_after_leaving_a_silent_node(world, funds):
     a, b = await funded_cluster(world, "ab")
     batch = define(world, a, Script((CALL, CALL), exit_codes=(1, 1)), 1, restart="lost")
     async with drained(a):
@@ -153,7 +155,7 @@ async def test_retry_repeats_a_task_that_failed_after_leaving_a_silent_node(worl
     b.destroy()
     await world.wait(batch)
     batch.scripts = {1: Script((CALL,))}
-    assert (await retry(batch, a)).batch.failures == {}
+    assert (await retry(batch, a, funds=funds)).batch.failures == {}
     await assert_one_bill(batch, a)
 
 
@@ -177,3 +179,22 @@ async def test_returning_node_corrects_a_job_that_has_left_it(world, victim, has
         bill = total((await world.wait(job, via)).models)
         assert (bill.calls, bill.failed, bill.unconfirmed_microusd) == (2, 0, 0)
         assert bill.cost_microusd == job.invoice_microusd
+
+
+@simulated
+async def test_wait_for_a_takeover_is_not_blamed_on_funds(world, monkeypatch):
+    causes, send = [], ScriptedGateway.send
+
+    def record(self, number, message, attached=None):
+        if getattr(message, "delay_ns", 0) > 10**9:
+            causes.append(message.clearance.delayed_by)
+        send(self, number, message, attached)
+
+    monkeypatch.setattr(ScriptedGateway, "send", record)
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = await world.send(define(world, a, Script((Sleep(3), CALL, CALL)), 1))
+    await asyncio.sleep(2)
+    a.destroy()
+    await world.wait(batch, b)
+    assert causes == ["account"]

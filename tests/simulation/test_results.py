@@ -17,6 +17,7 @@ from maxwell.errors import MaxwellError, NodeError
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import drain, drained, funded_cluster, join, status_when
+from simulation.test_batch_tasks import define, retry
 from simulation.test_takeover import replace_machine
 from simulation.world import J
 
@@ -31,13 +32,13 @@ def outputs(world):
     return [path.read_text() for path in sorted(world.root.glob("work/out*"))]
 
 
-async def download(world, node, name):
+async def download(world, node, name, on_warning=pytest.fail):
     """Runs the real client's download, and returns the files in its directory."""
 
     async def chunks(path):
         yield await node.client.get(path)
 
-    client = SimpleNamespace(ask=node.client.ask, chunks=chunks, on_warning=pytest.fail)
+    client = SimpleNamespace(ask=node.client.ask, chunks=chunks, on_warning=on_warning)
     await AsyncProcess(client, name).download(root := world.root / "got")
     return sorted(path.name for path in root.glob("*") if path.is_file())
 
@@ -73,6 +74,7 @@ async def test_results_wait_on_two_nodes_for_the_submitted_directory(world, then
         await b.client.remove(a)
         status = await status_when(job, lambda status: "removed" in str(status.warnings))
         assert status.cause == "exited"
+        assert "node a, which was removed" in (await world.status(batch)).warnings[-1]
     assert await download(world, b, "j") == ["out1", "out2", "out3"]
 
 
@@ -228,3 +230,39 @@ async def test_finished_job_is_explained_without_its_machine(world):
     await b.client.remove(a)
     for node in (await replace_machine(world, a), b):
         assert (await node.client.ask(requests.why("j"))).startswith("j finished")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@simulated
+async def test_batch_warns_of_single_copies_while_its_only_peer_is_down(world, is_removed):
+    a, b = await funded_cluster(world, "ab")
+    await b.stop()
+    if is_removed:
+        await a.client.remove(b)
+    status = await world.wait(await world.send(define(world, a, WRITES, 2)))
+    assert sum("only copy" in text for text in status.warnings) == (not is_removed)
+
+
+@simulated
+async def test_conflict_that_first_appears_in_a_download_fails_it(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = await world.send(define(world, a, Script((Sleep(3), Write("out"))), 2))
+    await asyncio.sleep(1)
+    a.destroy()
+    assert (await world.wait(batch, b)).exit_code == 0
+    for _ in range(2):
+        with pytest.raises(NodeError, match=r"for j-2 \(conflicting"):
+            await download(world, b, "j", on_warning=print)
+    assert sorted(path.name for path in world.root.glob("got/out*")) == ["out", "out.j-2"]
+
+
+@simulated
+async def test_earlier_attempt_takes_no_name_from_a_final_one_in_a_download(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = define(world, a, Script((Write("out2"),), exit_codes=(1,)), 2)
+    await world.wait(await world.send(batch))
+    batch.script = WRITES
+    await retry(batch, a)
+    await download(world, a, "j", on_warning=print)
+    assert "j-2" in (world.root / "got/out2").read_text()

@@ -11,6 +11,8 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+import msgspec
+
 from maxwell.api.models import (
     Account,
     Change,
@@ -40,7 +42,7 @@ from maxwell.client.transport_aio import (
     sleep,
     writing_input,
 )
-from maxwell.errors import NodeError
+from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     import os
@@ -158,7 +160,17 @@ class AsyncNode:
                 record_uploads(work.files)
             for digest, content in files.items():
                 await self._upload(digest, content)
-        names = (await self.ask(requests.submit(work))).processes
+        try:
+            names = (await self.ask(requests.submit(work))).processes
+        except ConfigError as error:
+            if work.is_retry or not work.carried or "field `carried`" not in error.message:
+                raise
+            plain = msgspec.structs.replace(work, carried=None)
+            names = (await self.ask(requests.submit(plain))).processes
+            self.on_warning(
+                "until every node is upgraded, --carry neither activates a virtual environment "
+                "nor redirects absolute paths"
+            )
         return [AsyncProcess(self, name) for name in names]
 
     def process(self, name: str) -> AsyncProcess:
@@ -644,7 +656,7 @@ class AsyncProcess(Handle):
                 is retained if a file could not be written or a job still uses it.
 
         Raises:
-            NodeError: MX2032 if results are missing, once all others have been written.
+            NodeError: MX2032 if results are missing or tasks conflict, once the rest is written.
         """
         from maxwell.client.result_plan import ResultPlan
 
@@ -654,22 +666,23 @@ class AsyncProcess(Handle):
         if plan.is_kept:
             for name, path in plan.archives:
                 with plan.collecting_errors(name):
-                    if not await self._extract(name, path, b"{}", directory):
-                        plan.missing[name] = "some files could not be written"
+                    written = await self._extract(name, path, b"{}", directory)
+                    plan.on_written(name, path, *written)
             plan.check()
             return
         path = requests.directory_path(self.name)
         manifest_path = requests.directory_path(self.name, manifest=True)
         manifest = b"".join([data async for data in self._node.chunks(manifest_path)])
-        if await self._extract(self.name, path, manifest, directory) and delete:
+        _, is_complete = await self._extract(self.name, path, manifest, directory)
+        if is_complete and delete:
             with suppress(NodeError):
                 async with self._node.opened("DELETE", path):
                     pass
 
     async def _extract(
         self, job: str, path: str, manifest: bytes, directory: str | os.PathLike[str]
-    ) -> bool:
-        """Downloads and extracts an archive, and returns whether every file was written."""
+    ) -> tuple[list[str], bool]:
+        """Downloads an archive, and passes it to `write_results`."""
         from pathlib import Path
         from tempfile import NamedTemporaryFile
 
@@ -684,7 +697,7 @@ class AsyncProcess(Handle):
             )
         for text in warnings:
             self._node.on_warning(text)
-        return is_complete
+        return warnings, is_complete
 
 
 def connect(

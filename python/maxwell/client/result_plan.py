@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 
 from maxwell.client.requests import directory_path
 from maxwell.errors import ConfigError, NodeError
+from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
 
 if TYPE_CHECKING:
@@ -22,24 +23,27 @@ class ResultPlan:
 
     Attributes:
         is_kept: whether the results are the cluster's, and not those of an uploaded directory.
-        archives: job names and URL paths. A task's latest attempt is first, to get the file names.
+        archives: job names and URL paths. Final attempts are first, to get the file names.
         missing: why results are missing, by job name.
     """
 
     def __init__(self, status: Process, tasks: list[Task]) -> None:
         self.missing: dict[str, str] = {}
-        attempts = [(status.name, 1, status.result_id or "")]
+        attempts = [(0, status.name, 1, status.result_id or "")]
         for task in tasks:
             history = task.result.history[::-1]
-            attempts += [(task.name, one.number, one.result_id) for one in history]
+            attempts += [(n, task.name, one.number, one.result_id) for n, one in enumerate(history)]
             if not (history and history[0].result_id) or task.result.outcome == "active":
                 self.missing[task.name] = "no result was stored"
-        self.is_kept = any(result_id for _, _, result_id in attempts)
-        self.archives = [
-            (name, f"{directory_path(name)}?{urlencode({'result': result_id, 'attempt': number})}")
-            for name, number, result_id in attempts
-            if result_id not in ("", EMPTY_RESULT)
-        ]
+        self.is_kept = any(result_id for *_, result_id in attempts)
+        self.archives: list[tuple[str, str]] = []
+        self._must_not_conflict: set[str] = set()
+        for age, name, number, result_id in sorted(attempts, key=lambda attempt: attempt[0]):
+            path = f"{directory_path(name)}?{urlencode({'result': result_id, 'attempt': number})}"
+            if result_id not in ("", EMPTY_RESULT):
+                self.archives.append((name, path))
+            if tasks and tasks[0].values and not age:
+                self._must_not_conflict.add(path)
         if not (self.is_kept or status.directory_id):
             raise ConfigError(
                 f"{status.name!r} has no uploaded directory and no stored results to download",
@@ -47,6 +51,13 @@ class ResultPlan:
                 hint="only a remote node's VMs and a cluster's portable jobs that ran to their "
                 "exit have them; other jobs write their files in place",
             )
+
+    def on_written(self, job: str, path: str, warnings: list[str], is_complete: bool) -> None:
+        """Takes in what `write_results` has returned for one of `archives`."""
+        if not is_complete:
+            self.missing[job] = "some files could not be written"
+        elif path in self._must_not_conflict and any(w.startswith(RENAMED) for w in warnings):
+            self.missing[job] = RENAMED
 
     @contextmanager
     def collecting_errors(self, job: str) -> Generator[None]:
@@ -67,6 +78,8 @@ class ResultPlan:
             raise NodeError(
                 f"results are missing for {'; '.join(groups)}",
                 code="MX2032",
-                hint=f"results are kept for {RESULT_DAYS} days; if `maxwell node ls` shows a node "
+                hint="download to an empty directory, and give each task its own --workdir"
+                if jobs.keys() == {RENAMED}
+                else f"results are kept for {RESULT_DAYS} days; if `maxwell node ls` shows a node "
                 "as down, start it and download again",
             )

@@ -8,6 +8,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
+import msgspec
+
 from maxwell.api.models import (
     Account,
     Change,
@@ -36,7 +38,7 @@ from maxwell.client.transport_sync import (
     sleep,
     writing_input,
 )
-from maxwell.errors import NodeError
+from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     import os
@@ -151,7 +153,17 @@ class SyncNode:
                 record_uploads(work.files)
             for digest, content in files.items():
                 self._upload(digest, content)
-        names = (self.ask(requests.submit(work))).processes
+        try:
+            names = (self.ask(requests.submit(work))).processes
+        except ConfigError as error:
+            if work.is_retry or not work.carried or "field `carried`" not in error.message:
+                raise
+            plain = msgspec.structs.replace(work, carried=None)
+            names = (self.ask(requests.submit(plain))).processes
+            self.on_warning(
+                "until every node is upgraded, --carry neither activates a virtual environment "
+                "nor redirects absolute paths"
+            )
         return [SyncProcess(self, name) for name in names]
 
     def process(self, name: str) -> SyncProcess:
@@ -622,7 +634,7 @@ class SyncProcess(Handle):
                 is retained if a file could not be written or a job still uses it.
 
         Raises:
-            NodeError: MX2032 if results are missing, once all others have been written.
+            NodeError: MX2032 if results are missing or tasks conflict, once the rest is written.
         """
         from maxwell.client.result_plan import ResultPlan
 
@@ -632,21 +644,22 @@ class SyncProcess(Handle):
         if plan.is_kept:
             for name, path in plan.archives:
                 with plan.collecting_errors(name):
-                    if not self._extract(name, path, b"{}", directory):
-                        plan.missing[name] = "some files could not be written"
+                    written = self._extract(name, path, b"{}", directory)
+                    plan.on_written(name, path, *written)
             plan.check()
             return
         path = requests.directory_path(self.name)
         manifest_path = requests.directory_path(self.name, manifest=True)
         manifest = b"".join(list(self._node.chunks(manifest_path)))
-        if self._extract(self.name, path, manifest, directory) and delete:
+        _, is_complete = self._extract(self.name, path, manifest, directory)
+        if is_complete and delete:
             with suppress(NodeError), self._node.opened("DELETE", path):
                 pass
 
     def _extract(
         self, job: str, path: str, manifest: bytes, directory: str | os.PathLike[str]
-    ) -> bool:
-        """Downloads and extracts an archive, and returns whether every file was written."""
+    ) -> tuple[list[str], bool]:
+        """Downloads an archive, and passes it to `write_results`."""
         from pathlib import Path
         from tempfile import NamedTemporaryFile
 
@@ -661,7 +674,7 @@ class SyncProcess(Handle):
             )
         for text in warnings:
             self._node.on_warning(text)
-        return is_complete
+        return warnings, is_complete
 
 
 def connect_sync(

@@ -21,6 +21,7 @@ _SOURCES: Final = {
 }
 _CAUSES: Final = {
     "": "funds",
+    "account": "the account's unreachable node",
     "power": "the cap on model power",
     "overload": "an overload or outage",
     "slots": "a free slot",

@@ -36,7 +36,8 @@ def init(*, hosts: tuple[str, ...], directory: Path) -> int:
     The first three machines also run NATS servers, on PORT (default 4222) and PORT+1. Run the
     command again to add a HOST, to move NAME to another HOST, or to renew the certificates.
     """
-    from maxwell.cluster.transport.bundle_writer import AUTHORITY_FILE, write_bundles
+    from maxwell.cluster.transport.bundle import AUTHORITY_FILE
+    from maxwell.cluster.transport.bundle_writer import write_bundles
     from maxwell.util.ip_classification import is_loopback
 
     action = "updated the" if (directory / AUTHORITY_FILE).exists() else "created a new"
@@ -47,7 +48,7 @@ def init(*, hosts: tuple[str, ...], directory: Path) -> int:
         is_local = is_loopback(machine.host)
         words = ["--join", str(directory / machine.name) if is_local else machine.name]
         if is_local or sum(other.host == machine.host for other in inventory.machines) > 1:
-            words += ["--state", f"{machine.name}.state", "--port", "0"]
+            words += ["--state", f"{words[1]}.state", "--port", "0"]
         click.echo(f"maxwell up {shlex.join(words)}    # on {machine.host}")
     if inventory.server_count == 1:
         print_warning(

@@ -254,13 +254,12 @@ def yields_to(row: JobRow, new: JobRow) -> bool:
 
     A task's next job inherits its open bills, and leaves a failure's kept files to a download.
     """
-    if (
-        new.batch
-        and len({(one.batch, one.home, one.account, one.funds) for one in (row, new)}) == 1
-    ):
+    if new.batch and (row.batch, row.home, row.account) == (new.batch, new.home, new.account):
+        # A bill is split between its share and its top-ups at the row's funds.
+        bound = tuple(one for one in row.lives if one.gifts and row.funds != new.funds)
         ended = exit_record_of(row.ending)
         is_kept = ended and ended.result_id and ended.exit_code != 0
-        row = replace(row, lives=(), folder_at="" if is_kept else row.folder_at)
+        row = replace(row, lives=bound, folder_at="" if is_kept else row.folder_at)
     return row.is_replaceable
 
 

@@ -261,7 +261,9 @@ class LocalHandlers(Handlers):
         for row in self._member.jobs.values() if process.batch and process.outcome else ():
             is_kept = row.batch == process.name and row.folder != row.sent and has_kept_result(row)
             if is_kept and (row.awaits_space or not self._locator.is_up(row.directory_node)):
-                where = f"its directory is on node {row.directory_node}, which is down or full"
+                is_member = row.directory_node in self._member.reconciler.members
+                state = "is down or full" if is_member else "was removed"
+                where = f"its directory is on node {row.directory_node}, which {state}"
                 notes = [f"{where}; {download_advice(process.name)}"]
                 break
         return replace(process, warnings=(*process.warnings, *notes)) if notes else process

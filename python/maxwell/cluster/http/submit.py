@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
+from maxwell.cluster.core.row_versions import CARRIED_PATHS_SCHEMA
 from maxwell.cluster.core.state_schema import ESCALATION_SCHEMA, PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
@@ -320,6 +321,10 @@ class SubmissionRouter:
         assert spec.process is not None
         _, below = split_workdir(spec.process, spec.tasks and spec.tasks.columns)
         is_judged = "judge" in spec.process
+        is_optional = spec.carried and not (below or is_judged or spec.is_retry)
+        if is_optional and self._member.reconciler.membership.ring.schema < CARRIED_PATHS_SCHEMA:
+            # The client then omits it, as it does when an older node names the field.
+            raise ConfigError("the field `carried` needs every node upgraded", code="MX1009")
         if directory is not None:  # The paths exist only on the peer.
             spec.process = spec.process | {"folder": f"/{below}"}
             spec.process |= {"judge_folder": "/"} if is_judged else {}

@@ -103,6 +103,8 @@ class ResultDelivery:
             result_id, holders = await member.results.keep(row, process, archive)
         copies, warnings = [member.name, *holders], list(saved.warnings)
         if archive and result_id and row.schema >= RESULTS_SCHEMA:
+            if len(holders) == 1 < len(member.reconciler.members):
+                warnings.append("had the only copy of the results; it makes another once it can")
             await asyncio.to_thread(member.directories.delete_results, archive)
         elif archive:  # A VM's next node or an older node needs it among its uploads.
             warnings += await self._replicate(row, saved.digest)

@@ -7,6 +7,7 @@ import hashlib
 import json
 import os
 import shutil
+import stat
 import tarfile
 import tempfile
 from contextlib import suppress
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.relocation import portable_environment
 from maxwell.cluster.jobs.tree_pool import JOBS_DIR, TreePool
+from maxwell.cluster.transport.bundle import has_credentials
 from maxwell.daemon.storage.power_failures import damage_mark
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
@@ -144,7 +146,11 @@ class JobDirectories:
         rules = IgnoreRules(patterns)
 
         def is_excluded(entry: TreeEntry) -> bool:
-            return rules.is_excluded(entry) or bool(selection and selection.is_excluded(entry))
+            if rules.is_excluded(entry) or (selection and selection.is_excluded(entry)):
+                return True
+            if stat.S_ISDIR(entry.status.st_mode) and has_credentials(directory / entry.path):
+                raise OSError(errno.EPERM, "a cluster's credentials")
+            return False
 
         try:
             state = self._root.parent.stat()

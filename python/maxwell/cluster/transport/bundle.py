@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -10,6 +11,7 @@ import msgspec
 
 from maxwell.errors import ConfigError
 
+AUTHORITY_FILE: Final = "authority.json"
 MANIFEST_FILE: Final = "bundle.json"
 CREDS_FILE: Final = "node.creds"
 ENV_KEY_FILE: Final = "env.key"
@@ -69,6 +71,13 @@ class Bundle(NamedTuple):
             raise ConfigError(
                 f"failed to load {self.path / CA_FILE}: {error.strerror}", hint=_HINT
             ) from error
+
+
+def has_credentials(directory: Path) -> bool:
+    """Returns whether a directory is a bundle, or holds a cluster's authority."""
+    if os.path.exists(directory / AUTHORITY_FILE):
+        return any(directory.glob(f"*/{CREDS_FILE}")) or directory.name == "maxwell-cluster"
+    return all(os.path.exists(directory / name) for name in (MANIFEST_FILE, CREDS_FILE))
 
 
 def load_bundle(directory: str) -> Bundle:

@@ -12,7 +12,7 @@ import msgspec
 
 from maxwell.cluster.transport import bundle
 from maxwell.cluster.transport.authority import Authority
-from maxwell.cluster.transport.bundle import Machine, Manifest
+from maxwell.cluster.transport.bundle import AUTHORITY_FILE, Machine, Manifest
 from maxwell.cluster.transport.join_option_validation import NODE_NAME
 from maxwell.errors import ConfigError
 from maxwell.util.ip_classification import is_loopback
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-AUTHORITY_FILE: Final = "authority.json"
 _HOST: Final = re.compile(
     rf"(?:({NODE_NAME.pattern})=)?"
     r"((?:[^\W_][\w-]{0,62}\.)*[^\W_][\w-]{0,62}|\[?[\da-f]*:[\da-f]*:[\da-f:.]*\]?)"

@@ -7,7 +7,7 @@ function batchDetails(batch) {
   const progress = batch.batch, spent = modelTotal(batch, "cost_microusd"), used = Number(batch.used_uj || batch.energy_uj);
   const limit = progress.total_spend_max_microusd, bits = Number(batch.bits_q32) / 2 ** 32;
   const largestFirst = groups => Object.entries(groups ?? {}).sort((a, b) => b[1] - a[1]);
-  const waitedFor = kind => ({ funds: "funds", overload: "an overloaded provider" })[kind] ?? `the limit on ${kind.replaceAll("_", " ")}`;
+  const waitedFor = kind => ({ funds: "funds", account: "the account's unreachable node", overload: "an overloaded provider" })[kind] ?? `the limit on ${kind.replaceAll("_", " ")}`;
   return [
     ...largestFirst(progress.failures).map(([cause, count]) => `${integer(count)} ${cause === "loop" ? "" : "failed: "}${CAUSE_WORDS[cause] ?? cause}`),
     ...largestFirst(progress.avoided_nodes).map(([node, count]) => `${integer(count)} in a row failed on node ${node}, which the batch avoids if it can`),

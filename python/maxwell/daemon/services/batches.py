@@ -35,7 +35,13 @@ from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.services.task_charges import apply_charges
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.daemon.storage.node_tallies import avoided_nodes, count_job, may_be_to_blame
-from maxwell.daemon.storage.task_outcomes import BLOCKERS, blocker_of, is_early, tests_its_node
+from maxwell.daemon.storage.task_outcomes import (
+    BLOCKERS,
+    blocker_of,
+    failed_for_its_key,
+    is_early,
+    tests_its_node,
+)
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
@@ -134,9 +140,12 @@ class _Batch:
 
     def count_on_node(self, exited: api.Process, used_nodes: list[str]) -> bool:
         """Counts a cluster job's result, and returns whether its node may have made it fail."""
+        nodes, failed = self.cursor.nodes, exited.outcome != "finished" or bool(exited.exit_code)
+        if exited.node and failed_for_its_key(self.template, exited):  # Each node has its own.
+            count_job(nodes, exited.node, failed=True, is_early=True)
+            return any(node not in nodes or not nodes[node].early_in_row for node in used_nodes)
         if not (exited.node and tests_its_node(exited)):
             return False
-        nodes, failed = self.cursor.nodes, exited.outcome != "finished" or bool(exited.exit_code)
         count_job(nodes, exited.node, failed=failed, is_early=is_early(self.config, exited))
         return may_be_to_blame(nodes, exited.node, used_nodes)
 

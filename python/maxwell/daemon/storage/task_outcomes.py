@@ -74,6 +74,10 @@ def tests_its_node(exited: Process) -> bool:
     return exited.cause in causes and not blocker_of(exited)
 
 
+def failed_for_its_key(template: BatchTemplate, exited: Process) -> bool:
+    return _add_job(template, exited, _NOT_RUN, "").cause in {"provider_key", "provider_credit"}
+
+
 def is_early(config: ProcessConfig, exited: Process) -> bool:
     """Returns whether a job ended before a model answered it; if it may need none, in seconds."""
     bill = total(exited.models)

@@ -140,6 +140,7 @@ class RemotePayer:
         self._explain_outage(now_ns, is_unreachable=answer is None and bool(sent.asks))
         self._approvals.on_answer(sent.asks, {} if answer is None else answer.amounts)
         if answer is None:
+            self._approvals.cut_off.update(self._approvals.asked)
             self._is_changed = False  # The retry has the changes.
             return
         ceiling = answer.ceiling_credits

@@ -198,6 +198,7 @@ class CallAdmission:
                 self._stalled.add(request.purse)
                 self._move(ticket, outcome)
                 continue
+            was_cut_off = self.approvals is not None and request.id in self.approvals.cut_off
             amount, (clearance, excused_ns) = None, self._end_approval(request.id)
             if purse is not None and outcome is not None and not isinstance(outcome, _Wait):
                 amount = outcome.amount
@@ -207,6 +208,8 @@ class CallAdmission:
                 self._count(request.purse, amount, 1)
                 if self.turns is not None and clearance is None:
                     clearance = self.turns.on_reserved(request, now_ns)
+                if was_cut_off:
+                    clearance = replace(clearance or Clearance(), delayed_by="account")
             elif clearance is not None:
                 self._return_turn(request)
             elif self.turns is not None:

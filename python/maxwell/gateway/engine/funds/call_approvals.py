@@ -29,6 +29,7 @@ class Approvals:
         asked: the requests that have no answer.
         answers: the answers that have not been used.
         vetted: the requests that were approved before.
+        cut_off: the requests that have found the payer unreachable.
         turns: the turns that such requests have taken at a rate limit.
         trials: the trial that each request is if the payer approves that amount.
     """
@@ -38,6 +39,7 @@ class Approvals:
         self.asked: Final[dict[int, CallAsk]] = {}
         self.answers: Final[dict[int, Amount | None]] = {}
         self.vetted: Final[set[int]] = set()
+        self.cut_off: Final[set[int]] = set()
         self.turns: Final[dict[int, Clearance]] = {}
         self.trials: Final[dict[int, Trial | None]] = {}
         self._asked_ns: dict[int, int] = {}
@@ -71,6 +73,7 @@ class Approvals:
     def forget(self, number: int) -> tuple[Clearance | None, int]:
         """Ends a request. Returns its turn, and the part of its delay that was no wait."""
         self.vetted.discard(number)
+        self.cut_off.discard(number)
         self.trials.pop(number, None)
         self._asked_ns.pop(number, None)
         if any([self.asked.pop(number, None), self.answers.pop(number, None)]):
