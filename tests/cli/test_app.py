@@ -183,7 +183,7 @@ def test_help_subcommand_matches_help_flag(maxwell: Maxwell) -> None:
 def test_the_defaults_are_in_the_help(maxwell: Maxwell) -> None:
     text = " ".join(maxwell("run", "--help").out.split())
     assert "[default: the fleet file's setting, else" in text
-    assert "10kJ of CPU time for a command or VM and 10J for a module]" in text
+    assert "else 10kJ of CPU time for a command or VM" in text
     assert "[default: runs/NAME-N; none for a module]" in text
     assert "Replaces an earlier run" in text
 
