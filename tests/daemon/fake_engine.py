@@ -154,7 +154,8 @@ class FakeEngine:
             if self._wakeup_read.fileno() in ready:
                 self._wakeup_read.recv(100)
             for request in self.link.read():
-                self.requests.append(request.operation)
+                if request.operation != messages.GetNode():  # The API samples it at any time.
+                    self.requests.append(request.operation)
                 if self.holds is not None and isinstance(request.operation, self.holds):
                     self.held.append(request.number)
                 else:

@@ -108,7 +108,7 @@ def test_invalid_submissions_do_not_reach_engine(
     assert error.hint == "did you mean 'module'?"
     assert [other.code for other in error.more] == ["MX1005"]
     # The API process samples the node's status on its own.
-    assert [verb for verb in served.engine.requests if verb != messages.GetNode()] == []
+    assert served.engine.requests == []
 
 
 def test_oversized_request_is_rejected(client: Client) -> None:

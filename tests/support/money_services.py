@@ -51,7 +51,9 @@ class MoneyServices:
             kill=_ignore,
             usage=usage,
         )
-        calls = RemoteCallManager(self.ledger, None, persistent, usage, charges_energy=True)
+        calls = RemoteCallManager(
+            self.ledger, None, persistent, usage, charges_energy=True, on_charged=_ignore
+        )
         self.reservations = ReservationManager(
             self.ledger, self.grants, self.accounts, usage, calls
         )
