@@ -129,6 +129,10 @@ EXEMPT = {
     "engine/drivers/process/result_socket.py",
     # Released reports state that events were lost only in a warning, which is signed.
     "audit/verify_run_events.py",
+    # Omits a warning that repeats the bill's own text.
+    "observe/explain_linux_process.py",
+    # Groups messages for display, by the constants from which they were built.
+    "daemon/storage/batch_state.py",
 }
 
 

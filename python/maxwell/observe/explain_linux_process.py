@@ -198,10 +198,9 @@ def describe_replies(process: ProcessRecord) -> list[str]:
 def describe_model_calls(process: ProcessRecord) -> list[str]:
     """Formats a command's model call charges and warnings as sentences."""
     lines = call_lines(process)
-    for text in process.warnings:
-        reason = text.partition(" was refused: ")[2]
-        if not (reason and any(reason in line for line in lines)):
-            lines.append(f"warning: {text}")
+    refused = process.conversations.refused if process.conversations else ()
+    stated = tuple(one.refusal for one in (*refused, *process.models) if one.refusal)
+    lines += [f"warning: {text}" for text in process.warnings if not text.endswith(stated)]
     lines += filter(None, [cut_notice([process])])
     return [f"{line[:1].upper()}{line[1:]}." for line in lines]
 
