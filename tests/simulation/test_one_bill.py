@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from maxwell.client import requests
+from maxwell.daemon.services.remote_calls import SILENCE_S
 from maxwell.observe.batch_explanation import retry_hint
 from maxwell.records.model_bill import total
 from simulation.machine.gateway import ScriptedGateway
@@ -19,7 +20,9 @@ from simulation.steps import (
     funded_cluster,
     join,
     refused,
+    retire,
     running,
+    settled,
     status_when,
     stored_rows,
 )
@@ -198,3 +201,21 @@ async def test_wait_for_a_takeover_is_not_blamed_on_funds(world, monkeypatch):
     a.destroy()
     await world.wait(batch, b)
     assert causes == ["account"]
+
+
+@simulated
+async def test_daily_spending_keeps_a_correction_that_an_adopter_made(world):
+    a, b, c = await funded_cluster(world, "abc")
+    await drain(a, b)
+    job = await world.submit(a, "job", Script((CALL,)), kind="carried")
+    await world.until(lambda: job.invoice_microusd)
+    c.pause()
+    await asyncio.sleep(SILENCE_S + 3)
+    await retire(a, b)
+    await await_holder(b)
+    c.resume()
+    await status_when(job, lambda status: status.outcome, b)
+    await settled(b)
+    await join(a)
+    await await_holder(a)
+    assert a.ledger.daily_limits.spent_microusd("default") == job.invoice_microusd

@@ -20,7 +20,7 @@ PLANTED_FAULTS = {
     "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
     "recovery": ("recovery.py", " prior=prior,", " prior=row.prior,"),
     "term": ("holdings.py", "term=head.term + 1,", "term=head.term,"),
-    "merge": ("merge.py", "=our + max(0, their - old)", "=max(our, their)"),
+    "merge": ("merge.py", "=our + added", "=max(our, their)"),
     "total": ("batch_totals.py", "held = self._held_remotely[batch] + ", "held = "),
     "backoff": ("call_queue.py", "not_before_ns == due_ns", "not_before_ns < due_ns"),
 }

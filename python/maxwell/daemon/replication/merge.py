@@ -51,12 +51,7 @@ def merge(
                 merged.accounts[name] = replace(row, floor_credits=floor)
     overdrawn = _merge_balances(merged, base, ours, theirs)
     for name in (ours.daily.keys() | theirs.daily.keys()) & merged.balances.keys():
-        rows = (side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs))
-        daily = merged.daily[name] = _merge_daily(*rows)
-        key = usage_key(str(date(1970, 1, 1) + timedelta(daily.day)), name)
-        if key in ours.billed:
-            replicated = base.billed.get(key, UsageRow()).model_cost_microusd
-            daily.spent_microusd -= ours.billed[key].model_cost_microusd - replicated
+        merged.daily[name] = _merge_daily(name, base, ours, theirs)
     _merge_usage(merged, base, ours, theirs)
     return merged, overdrawn
 
@@ -144,11 +139,21 @@ def _merge_balances(merged: Replica, base: Replica, ours: Replica, theirs: Repli
     return overdrawn
 
 
-def _merge_daily(base: DailySpend, ours: DailySpend, theirs: DailySpend) -> DailySpend:
-    day = max(ours.day, theirs.day)
-    old, our, their = (row.spent_microusd * (row.day == day) for row in (base, ours, theirs))
-    latest = ours if theirs.limit_microusd == base.limit_microusd else theirs
-    return replace(latest, day=day, spent_microusd=our + max(0, their - old))
+def _merge_daily(name: str, base: Replica, ours: Replica, theirs: Replica) -> DailySpend:
+    rows = [side.daily.get(name, DailySpend(0)) for side in (base, ours, theirs)]
+    old_row, our_row, their_row = rows
+    day = max(our_row.day, their_row.day)
+    old, our, their = (row.spent_microusd * (row.day == day) for row in rows)
+    key = usage_key(str(date(1970, 1, 1) + timedelta(day)), name)
+    replicated = base.billed.get(key, UsageRow())
+    our_bills, their_bills = (
+        side.billed.get(key, replicated).model_cost_microusd - replicated.model_cost_microusd
+        for side in (ours, theirs)
+    )
+    # Their spending falls only if they have corrected calls that were charged as unconfirmed.
+    added = max(min(0, their_bills), their - old)
+    latest = our_row if their_row.limit_microusd == old_row.limit_microusd else their_row
+    return replace(latest, day=day, spent_microusd=our + added - our_bills)
 
 
 def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica) -> None:
