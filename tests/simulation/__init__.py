@@ -4,7 +4,9 @@ It simulates time, NATS, storage faults and the running of jobs: a job is a scri
 sleeps and calls models. VMs, GPUs, heat, rewards and the auction are not simulated.
 
 Half of the seeds run an evaluation (`evaluation.py`): a task list that writes files and calls a
-provider that declines some calls, under limits that bind. The others mix jobs, grants and requests.
+provider that declines some calls, under limits that bind, and sometimes with a judge. The others
+mix jobs, grants and requests.
+
 A seed decides the configuration, the jobs and the faults: crashes, also around a commit, power
 cuts, pauses, full disks, clock steps, partitions, lost and late messages, NATS outages and
 rollbacks, and the loss of a machine. Rollbacks are combined only with faults that keep the nodes'

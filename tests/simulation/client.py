@@ -10,6 +10,7 @@ from maxwell.client import requests
 from maxwell.client.aio import AsyncProcess
 from maxwell.cluster import node_api_models
 from maxwell.errors import MaxwellError
+from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.task_results import Task
 
 TIMEOUT_S = 90
@@ -78,6 +79,12 @@ class Client:
         """Returns the table of a batch."""
         lines = await self.get(requests.tasks_path(batch), grant=grant)
         return requests.decoder_of(Task).decode_lines(lines)
+
+    async def calls(self, job):
+        """Returns the model calls of a job's attempts, without the notes about gaps."""
+        lines = await self.get(requests.calls_path(job, follow=False))
+        items = requests.decoder_of(ModelCall | CallGap).decode_lines(lines)
+        return [item for item in items if isinstance(item, ModelCall)]
 
     async def chunks(self, path):
         yield await self.get(path)

@@ -1,12 +1,14 @@
 """The scenario of an evaluation: a task list under limits that bind, a loss, and its retry."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from maxwell.client import requests
+from maxwell.errors import MaxwellError
 from simulation import faults
 from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Compute, Script, Write
@@ -28,13 +30,17 @@ class Story(NamedTuple):
     restarts: tuple = ("never", "lost")
     shapes: tuple = ((6, 2), (6, 3), (6, 6), (8, 3), (10, 2))
     """The number of tasks, and of each one's calls."""
+    sizes: tuple = (2, 3)
+    """The number of nodes for a carried batch."""
+    failures: tuple = (0, 1, 3)
+    is_judged: bool = False
 
 
 async def evaluate(world, number):
     """Runs a task list through one of the `STORIES`, and completes it with one retry."""
     rng, story = world.plan, STORIES[number % len(STORIES)]
     kind = rng.choice(story.kinds)
-    size = rng.choice((2, 3) if kind == "carried" else (1, 2))
+    size = rng.choice(story.sizes if kind == "carried" else (1, 2))
     supply = {} if world.seed % 2 else rng.choice([{"power": "40 W"}, {"budget": "100 kJ"}])
     nodes = await world.cluster(*"abc"[:size], is_member=size > 1, **supply)
     batch = world.jobs["eval"] = await _define(world, story, kind, has_account=bool(supply))
@@ -48,15 +54,20 @@ async def evaluate(world, number):
         await end_faults(world)
     status = await _finish(world, batch)
     if len(world.survivors) < size:
-        if await _has_retryable_task(world, batch) and rng.random() < 0.6:
-            await _retry(world, batch, is_tight=False)
+        if await _has_retryable_task(batch, world.survivors[0]) and rng.random() < 0.6:
+            await _retry(world, batch, percent=200)
+            await _finish(world, batch)
         await remove_lost(world)
         await asyncio.sleep(HANDOVER_S)
         status = await _finish(world, batch)
     if batch.bad_node and batch.bad_node.name not in status.batch.avoided_nodes:
         batch.bad_node = None  # It has failed too few tasks to stand out, so its owner repairs it.
-    if status.exit_code and (status := await _retry(world, batch, is_tight=True)).exit_code:
-        world.fail("a retry completes", f"{status.reason}: {status.batch.failures}")
+    if status.exit_code and story.run is _remote_calls:
+        status = await _retry_with_too_little(world, batch) or status
+    if status.exit_code:
+        await _retry(world, batch)
+        if (status := await _finish(world, batch)).exit_code:
+            world.fail("a retry completes", f"{status.reason}: {status.batch.failures}")
 
 
 def _calls(scripts):
@@ -113,8 +124,10 @@ async def _define(world, story, kind, *, has_account):
     if limit != "each" and rng.random() < 0.25:
         options["escalate"] = f"model={','.join(STEPS)}"
         options["command"] = ["simulated-program", "eval", "{model}"]
+    if story.is_judged:
+        options["judge"] = "simulated-judge"
     batch = TaskBatch(scripts, home, origin, kind, options)
-    for index in rng.sample(list(scripts), rng.choice((0, 1, 3))):
+    for index in rng.sample(list(scripts), rng.choice(story.failures)):
         steps = scripts[index].steps
         rejected = draw_call(rng, 1_000, 0)._replace(answers=("rejected",))
         is_wrong = "escalate" in options or rng.random() < 0.5
@@ -150,6 +163,12 @@ async def _await_call(world, nodes):
     return node
 
 
+async def _calling_worker(world, batch):
+    """Drains the batch's home, and returns another node while it has a call in flight."""
+    await batch.home.client.drain(deadline="1h")
+    return await _await_call(world, [node for node in world.survivors if node is not batch.home])
+
+
 async def _remote_calls(world, batch):
     """Calls with large bounds compete for a limit, and every refusal must be necessary."""
     await batch.home.client.drain(deadline="1h")
@@ -172,10 +191,62 @@ async def _loss_of_home(world, batch):
     faults.destroy(batch.home)
 
 
+async def _loss_of_worker(world, batch):
+    faults.destroy(await _calling_worker(world, batch))
+
+
+async def _two_losses(world, batch):
+    """Results outlive both of their nodes, if there is time for a new copy in between."""
+    await _finish(world, batch)
+    await asyncio.sleep(HANDOVER_S)
+    workers = Counter(job.attempts[-1].node for job in batch.members.values())
+    busiest = max(world.survivors, key=lambda node: (node is not batch.origin, workers[node]))
+    for node in world.plan.sample((busiest, batch.origin), 2):
+        faults.destroy(node)
+        await asyncio.sleep(faults.TAKEOVER_S)
+
+
+async def _late_results(world, batch):
+    """A worker returns only after the batch has ended, been retried, and changed its holder."""
+    home = batch.home
+    node = await _calling_worker(world, batch)
+    world.counts["partition"] += 1
+    node.has_had_faults = True
+    world.nats.partition(node.name)
+    await home.client.drain(on=False)
+    await eventually(world, "the batch ends", world.wait, batch, home)
+    if await _has_retryable_task(batch, home):
+        await _retry(world, batch, home, percent=200)
+        await eventually(world, "the batch ends", world.wait, batch, home)
+    await asyncio.sleep(HANDOVER_S)
+    if world.plan.random() < 0.5:
+        home.crash()
+    else:
+        faults.destroy(home)
+    await asyncio.sleep(faults.TAKEOVER_S)
+    world.nats.heal(node.name)
+
+    async def is_corrected():
+        return not (await world.status(batch, node)).batch.silent_nodes
+
+    await eventually(world, "the new holder corrects the batch", is_corrected)
+
+
+async def _maintenance(world, batch):
+    """A drained node takes no jobs, even after a restart."""
+    rng = world.plan
+    node = rng.choice(world.survivors)
+    await node.client.drain(**rng.choice(({}, {}, {"deadline": "1h"})))
+    await faults.inject(rng.choice((faults.restart, faults.crash, faults.power_cut)), node, 1)
+    await world.until(node.client.has_lease)
+    await asyncio.sleep(HANDOVER_S)
+    if (state := (await node.client.nodes())[node.name].state) != "draining":
+        world.fail("a drain lasts", f"node {node.name} is {state} after its restart")
+
+
 async def _silent_worker(world, batch):
     """Calls in flight are written off, and must be corrected when their node returns."""
-    await batch.home.client.drain(deadline="1h")
-    node = await _await_call(world, [node for node in world.survivors if node is not batch.home])
+    node = await _calling_worker(world, batch)
     fault = faults.inject(faults.partition, node, world.plan.uniform(19, 28))
     await asyncio.gather(fault, batch.home.client.drain(on=False))
 
@@ -206,15 +277,28 @@ async def _disturbance(world, batch):
 
 _ANY_KIND = ("carried", "carried", "carried", "command")
 STORIES = (
-    Story(_disturbance, _ANY_KIND),
+    Story(_absence, _ANY_KIND, is_judged=True),
     Story(_loss_of_home),
-    Story(_remote_calls, limits=("total", "total", "daily"), percents=(50, 80)),
+    Story(_remote_calls, limits=("total",), percents=(50, 80)),
     Story(_silent_worker, percents=(80, 200)),
     Story(_crash_between_calls, ("command",), ("total", "each"), restarts=("lost",)),
     Story(_silent_home, limits=("daily", "total"), percents=(200,), restarts=("lost",)),
     Story(_loss, shapes=((12, 18), (20, 6))),
     Story(_bad_node, limits=("", "each"), shapes=((16, 1),)),
     Story(_absence, _ANY_KIND),
+    Story(_disturbance, _ANY_KIND),
+    Story(
+        _late_results,
+        limits=("",),
+        restarts=("never",),
+        shapes=((8, 2),),
+        sizes=(3,),
+        failures=(3,),
+    ),
+    Story(_two_losses, limits=("",), shapes=((30, 1),), sizes=(3,), failures=(0,)),
+    Story(_maintenance, shapes=((6, 2),), is_judged=True),
+    Story(_loss_of_worker, restarts=("lost",)),
+    Story(_remote_calls, limits=("daily",), percents=(50, 80)),
 )
 """Seeds take these in turn. Their number is odd, so that each also meets default options."""
 
@@ -229,20 +313,32 @@ async def _finish(world, batch):
     return await check_tasks(world, batch, via)
 
 
-async def _has_retryable_task(world, batch):
-    """Returns whether an unsuccessful task cannot be running on a destroyed node."""
-    tasks = await world.survivors[0].client.tasks(batch.name)
+async def _has_retryable_task(batch, via):
+    """Returns whether an unsuccessful task cannot be running on a silent node."""
+    tasks = await via.client.tasks(batch.name)
     return any(task.result.cause not in ("", "node_lost") for task in tasks)
 
 
-async def _retry(world, batch, *, is_tight):
-    """Retries the batch. Tight limits have just enough room, so nothing may have counted twice."""
-    via = world.plan.choice(world.survivors)
+async def _retry_with_too_little(world, batch):
+    """A limit must also bind in a retry. Returns None if that is rejected for lack of room."""
+    try:
+        await _retry(world, batch, percent=0)
+    except MaxwellError as error:
+        if error.code != "MX1006":
+            raise
+        return None
+    return await _finish(world, batch)
+
+
+async def _retry(world, batch, via=None, *, percent=100):
+    """Starts a retry. At 100%, limits have just enough room, so nothing may have counted twice."""
+    via = via or world.plan.choice(world.survivors)
     tasks = await via.client.tasks(batch.name)
     left = [batch.scripts[one.index] for one in tasks if one.result.outcome != "succeeded"]
     need_microusd = _price_microusd(left) * (len(STEPS) if "escalate" in batch.options else 1)
+    need_microusd = need_microusd * min(percent, 100) // 100
     need_microusd += sum(one.result.cost_microusd for one in tasks) + _bound_microusd(left)
-    need_microusd *= 1 if is_tight else 2
+    need_microusd = need_microusd * max(percent, 100) // 100
     limits = {"total_spend_max": _dollars(need_microusd), "spend_max": "1 USD"}
     limits = {key: value for key, value in limits.items() if key in batch.options}
     if not limits:
@@ -254,4 +350,3 @@ async def _retry(world, batch, *, is_tight):
     work = await via.client.ask(requests.retry_submission(batch.name))
     process = work.process | limits | {"env": PROVIDER_KEY}
     await via.client.ask(requests.submit(replace(work, process=process)))
-    return await _finish(world, batch)

@@ -283,7 +283,7 @@ class Node:
 
     def begin(self, key, environ):
         """Starts the program that `key` and a batch's index identify."""
-        attempt = Attempt(self.world.job_of(key, environ), self)
+        attempt = Attempt(self.world.job_of(key, environ, self), self)
         job = attempt.job
         # A node that was paused may start an attempt that has been replaced. It must not run.
         attempt.is_superseded = 0 < int(environ.get(FENCE_VARIABLE, 0)) < job.stored_fence

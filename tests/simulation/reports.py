@@ -91,8 +91,21 @@ async def _success_problems(job, via, folders):
             yield kind, f"{name} is not what {attempt} wrote"
     if not (job.is_pinned and attempt.node.has_had_faults):
         log = await attempted(via.client.get(requests.logs_path(job.name, follow=False)))
-        if (log or b"").count(attempt.output) != 1:
+        if (log or b"").count(attempt.output) != 1 and not await _admits_gap(job, via, "log"):
             yield "logs are kept", f"{via.name} has {log} as the log of {attempt}"
+        if costs := Counter(call.price.cost_microusd for call in attempt.calls):
+            listed = await attempted(via.client.calls(job.name)) or ()
+            missing = costs - Counter(call.cost_microusd for call in listed)
+            if missing and not await _admits_gap(job, via, "call log"):
+                yield "calls are kept", f"{via.name} lacks {missing.total()} calls of {attempt}"
+    if "judge" in job.options and not any(one.has_accepted(attempt) for one in job.judges):
+        yield "judged", f"{job} has succeeded, but no judge has accepted {attempt}"
+
+
+async def _admits_gap(job, via, log):
+    """A full disk may cut a log instead of stopping its job, whose status must then say so."""
+    status = via.world.counts["full disk"] and await attempted(via.world.status(job, via))
+    return status and any(text.startswith(f"its {log} is incomplete") for text in status.warnings)
 
 
 async def _job_problems(world, job, via):
@@ -143,6 +156,8 @@ def _summary_problems(batch, status, tasks):
         or (status.exit_code == 0) != (counts["succeeded"] == len(tasks))
     ):
         yield "batch summary", f"{counts}, but exit code {status.exit_code} and {progress}"
+    if back := [name for name in progress.silent_nodes if batch.home.world.nodes[name].is_up]:
+        yield "final results", f"the batch still waits for node {back[0]}"
     for field in ("cost_microusd", "unconfirmed_microusd", "calls", "output_tokens"):
         whole, parts = getattr(total(status.models), field), sum(getattr(r, field) for r in results)
         if whole != parts:
@@ -192,6 +207,7 @@ def _may_fail(world, jobs):
         return not world.is_calm
     job, last = jobs[-1], jobs[-1].attempts[-1]
     is_hit = last.node.has_had_faults and job.restart == "never"
+    is_hit &= last.node.is_destroyed or not job.has_stored_success
     return last.exit_code or last.refused or is_hit or last.has_lost_cell
 
 

@@ -1,9 +1,10 @@
 """The true history of a task list, over all of its retries and the steps of its escalation."""
 
 from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.executor.judge import EXIT_CODE_VARIABLE
 from maxwell.records.task_results import TaskList
 from simulation.jobs import Job
-from simulation.machine.programs import Script
+from simulation.machine.programs import Script, Sleep
 
 STEPS = ("small", "large")
 
@@ -27,6 +28,24 @@ class TaskJob(Job):
 
     def script_on(self, node):
         return Script(exit_codes=(1,)) if node is self.batch.bad_node else self.script
+
+
+class Judge(Job):
+    """One run of a job's judge, which agrees with the job's exit code. The job's account pays."""
+
+    def __init__(self, job, node, environ):
+        script = Script((Sleep(0.5),), (int(environ[EXIT_CODE_VARIABLE] != "0"),))
+        super().__init__(f"{job}'s judge", script, job.home, job.kind, {"account": job.account})
+        self.judged = next(one for one in reversed(job.attempts) if one.node is node)
+        job.judges.append(self)
+
+    def __str__(self):
+        return f"the judge of {self.judged.job}"
+
+    def has_accepted(self, attempt):
+        (run,) = self.attempts
+        is_in_place = run.supervisor.cwd == attempt.supervisor.cwd
+        return attempt is self.judged and is_in_place and run.exit_code == 0
 
 
 class TaskBatch(Job):

@@ -22,6 +22,7 @@ from simulation.jobs import Grant, Job
 from simulation.machine.processes import CURRENT, ProcessLoop
 from simulation.nats.server import NatsServer
 from simulation.node import Node
+from simulation.tasks import Judge
 
 MIDDAY_S = 1_600_084_800
 """Noon UTC on a day in the past, so that no real file is ever old enough to expire."""
@@ -200,14 +201,18 @@ class World:
                     return value
                 await asyncio.sleep(interval_s)
 
-    def job_of(self, key, environ):
+    def job_of(self, key, environ, node):
+        if key == "-c":  # Only the judge of a `TaskBatch` runs in a shell.
+            return Judge(self.jobs["eval"].member_with(environ), node, environ)
         job = self.jobs[key]
         return job.member_with(environ) if job.is_batch else job
 
     def all_jobs(self):
-        """Yields every job that is not a batch, and the started jobs of batches."""
+        """Yields every job that is not a batch, the started jobs of batches, and their judges."""
         for job in self.jobs.values():
-            yield from job.members.values() if job.is_batch else (job,)
+            for one in job.members.values() if job.is_batch else (job,):
+                yield one
+                yield from one.judges
 
     async def open_account(self, node, name, funds_uj, **terms):
         await node.client.ask(
