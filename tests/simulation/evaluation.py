@@ -193,6 +193,7 @@ async def _loss_of_home(world, batch):
 
 async def _loss_of_worker(world, batch):
     faults.destroy(await _calling_worker(world, batch))
+    await batch.home.client.drain(on=False)
 
 
 async def _two_losses(world, batch):
