@@ -94,3 +94,12 @@ async def test_job_that_ends_during_a_call_does_not_wait_for_the_epoch(world):
         await world.until(lambda gateway=gateway: not gateway.in_flight, interval_s=0.001)
         await asyncio.sleep(0.02)
         assert entry.exit_status is not None
+
+
+@simulated
+async def test_bill_and_daily_spending_agree_after_a_crash_without_a_limit(world):
+    (node,) = await world.cluster("a", is_member=False)
+    job = await world.submit(node, "j", Script((CALL._replace(duration_s=60),)), kind="command")
+    await asyncio.sleep(5)
+    billed = await billed_after_crash(world, node, job)
+    assert billed == node.ledger.daily_limits.spent_microusd("default") == CALL.bound.cost_microusd

@@ -91,7 +91,8 @@ class Checkpoints(UsageStore):
             used = CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd)
             self.on_charged(batch, entry.name, str(entry.number), used)
         is_limited = self._is_limited(entry)
-        if is_reservation and not is_limited:
+        if is_reservation and not is_limited:  # The next commit counts it as daily spending.
+            self._persistent.save_process_later(entry, self._engine.clock, is_binding=False)
             return
         if is_reservation or (is_refund and is_limited):
             self._persistent.save_process_later(entry, self._engine.clock)

@@ -248,6 +248,7 @@ class PersistentState:
         self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
         self.holdings: Final = store.table("holdings", Holding, is_binding=True)
         self.adopted: Final = store.table("adopted", bytes)
+        self._is_unsaved_binding = False
         self._unsaved: dict[int, tuple[ProcessEntry, RunClock]] = {}
         self._written_s = 0.0
         self._needs_retry = False
@@ -314,14 +315,17 @@ class PersistentState:
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )
 
-    def save_process_later(self, entry: ProcessEntry, clock: RunClock) -> None:
+    def save_process_later(
+        self, entry: ProcessEntry, clock: RunClock, *, is_binding: bool = True
+    ) -> None:
         """Includes a running process, as it is by then, in the next commit, but causes none."""
         self._unsaved[entry.number] = entry, clock
+        self._is_unsaved_binding |= is_binding
 
     @property
     def has_unsaved_processes(self) -> bool:
         """Whether a commit must precede any message to clients; see `save_process_later`."""
-        return bool(self._unsaved)
+        return self._is_unsaved_binding and bool(self._unsaved)
 
     def delete_process(self, entry: ProcessEntry) -> None:
         """Removes an exited process from the database at the next commit."""
@@ -367,6 +371,7 @@ class PersistentState:
         """Stages all pending changes for the next commit."""
         for entry, clock in list(self._unsaved.values()):
             self.save_process(entry, now_ns=clock.elapsed_ns)
+        self._is_unsaved_binding = False
         self._stage_ledger()
         for entry in self._process_table.unreaped:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
