@@ -219,3 +219,18 @@ async def test_daily_spending_keeps_a_correction_that_an_adopter_made(world):
     await join(a)
     await await_holder(a)
     assert a.ledger.daily_limits.spent_microusd("default") == job.invoice_microusd
+
+
+@simulated
+async def test_late_result_is_billed_to_its_model(world):
+    """The batch has counted the second task as lost before its first call."""
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = await world.send(define(world, a, Script((Sleep(2), CALL, Sleep(2))), 2, parallel=1))
+    await world.until(lambda: "j-2" in running(world))
+    b.pause()
+    await world.wait(batch)
+    b.resume()
+    status = await status_when(batch, lambda status: status.batch.succeeded == 2)
+    costs = {bill.model: bill.cost_microusd for bill in status.models}
+    assert costs == {"simulated": 2 * CALL.price.cost_microusd}

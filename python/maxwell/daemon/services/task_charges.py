@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.records.model_bill import OTHERS, ModelBill
+from maxwell.records.model_bill import OTHERS, Bill, ModelBill
 
 if TYPE_CHECKING:
     from maxwell.daemon.storage.batch_state import BatchCursor
@@ -38,10 +38,13 @@ def apply_charges(store: TaskStore, batch: str, cursor: BatchCursor, index: int)
             steps[was.step].after(was, 0, -1).after(history[at], change["unconfirmed_microusd"])
         )
     store.set_result(batch, index, replace(new, history=tuple(history)))
-    cursor.models, cursor.steps = _changed(cursor.models, change), tuple(steps)
+    before = cursor.models
+    cursor.models, cursor.steps = _changed(before, change), tuple(steps)
     cursor.total_spent_microusd = max(0, cursor.total_spent_microusd + change["cost_microusd"])
     if provisional := store.provisional(batch, index):  # Its correction also takes this back.
-        counted = replace(provisional.counted, models=_changed(provisional.counted.models, change))
+        removed = Bill((*before, *(one.negated() for one in cursor.models))).models()
+        bill = Bill((*(one.negated() for one in removed), *provisional.counted.models))
+        counted = replace(provisional.counted, models=tuple(bill.models()))
         store.set_provisional(batch, index, replace(provisional, counted=counted))
     return True
 
@@ -55,4 +58,6 @@ def _changed(models: tuple[ModelBill, ...], change: dict[str, int]) -> tuple[Mod
         unknown = max(1, bill.reserve_charged + sums["calls"] - bill.calls)
         sums["reserve_charged"] = unknown if sums["unconfirmed_microusd"] > 0 else 0
         bills[at] = replace(bill, **{key: max(0, amount) for key, amount in sums.items()})
+    if any(left.values()):  # A correction had taken more from one model than it had.
+        return _changed(tuple(bills), left) if tuple(bills) != models else models
     return tuple(bills)
