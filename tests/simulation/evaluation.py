@@ -311,7 +311,13 @@ async def _finish(world, batch):
     """Waits for the batch through any node, checks its results, and returns its status."""
     via = world.plan.choice(world.survivors)
     await eventually(world, "the batch ends", world.wait, batch, via)
+    if not world.is_calm:  # Jobs that were counted as lost continue once their node returns.
+        await eventually(world, "the batch's late jobs end", _is_idle, world)
     return await check_tasks(world, batch, via)
+
+
+async def _is_idle(world):
+    return not any(one.is_running for job in world.all_jobs() for one in job.attempts)
 
 
 async def _has_retryable_task(batch, via):
