@@ -180,6 +180,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         vm=None,
         replies=replay.replies,
         loop=None,
+        conversations=None,
         gpu=replay.gpu,
         **replay.counters,
         admission_credits=replay.admission_credits,
