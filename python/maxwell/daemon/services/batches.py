@@ -773,8 +773,9 @@ class BatchManager:
         """Records what the account has paid so far for one attempt of a batch's job."""
         index, store = split_member_name(job)[1], self._persistent.tasks
         charges, cursor = store.charges(name, index), self._progress(name)
-        is_open = (cursor and index in cursor.active) or store.provisional(name, index)
-        if (is_open or attempt in charges) and charges.get(attempt) != used:
+        # A replaced attempt may make its first call after the task has ended.
+        has_started = (cursor and index in cursor.active) or store.result(name, index)
+        if (has_started or attempt in charges) and charges.get(attempt) != used:
             self.set_charges(name, index, charges | {attempt: used})
 
     def set_charges(self, name: str, index: int, charges: dict[str, CallUsage]) -> None:
