@@ -234,3 +234,21 @@ async def test_late_result_is_billed_to_its_model(world):
     status = await status_when(batch, lambda status: status.batch.succeeded == 2)
     costs = {bill.model: bill.cost_microusd for bill in status.models}
     assert costs == {"simulated": 2 * CALL.price.cost_microusd}
+
+
+@pytest.mark.parametrize("delay_s", [0, 30])
+@simulated
+async def test_returning_node_corrects_a_job_that_was_killed_meanwhile(world, delay_s):
+    a, _ = await funded_cluster(world, "ab")
+    async with drained(a):
+        job = await world.submit(a, "job", Script((CALL, Sleep(600))), kind="carried")
+        await world.until(lambda: job.invoice_microusd)
+    world.nats.partition("b")
+    world.nodes["b"].has_had_faults = True
+    await asyncio.sleep(delay_s)
+    await world.kill(job)
+    await asyncio.sleep(30)
+    assert total((await world.status(job)).models).unconfirmed_microusd == CALL.bound.cost_microusd
+    world.nats.heal("b")
+    status = await status_when(job, lambda status: not total(status.models).unconfirmed_microusd)
+    assert total(status.models).cost_microusd == job.invoice_microusd

@@ -108,7 +108,7 @@ class Coordination:
         if delay_ms is None or self._leases.silent_ms(row.node) < delay_ms:
             return
         if row.kill_reason is not None:
-            actions.append(self._cache.write(killed_row(row)))
+            actions.append(self._cache.write(killed_row(with_lost_bill(row))))
         else:
             # The failed node may have resumed a VM's checkpoint, so no other node may.
             row = vm_rows.restarted(with_lost_bill(row), f"node {row.node} went down")

@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from maxwell.api import models as api
 from maxwell.cluster.core.job_status import killed_row, process_of
+from maxwell.cluster.core.lost_bills import with_lost_bill
 from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
@@ -92,7 +93,9 @@ class JobKiller:
         def change(row: JobRow) -> JobRow:
             row = self._with_kill(reason, row)
             is_up = row.node == member.name or member.reconciler.membership.ring.is_up(row.node)
-            return row if row.state == "running" and is_up else killed_row(row, member.clock)
+            if row.state != "running":
+                return killed_row(row, member.clock)
+            return row if is_up else killed_row(with_lost_bill(row), member.clock)
 
         stored = await update_row(member, name, job_id, change, failure=failure)
         if stored is not None and self._runs_on_peer(stored) and self._is_old(stored.node):
