@@ -124,6 +124,8 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         warnings=(),
         fleet_warnings=(),
         is_retry=False,
+        carried="",
+        has_charges=False,
         tasks=None,
         task_rows=[],
         retry_submission="",

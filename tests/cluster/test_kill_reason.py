@@ -24,6 +24,7 @@ def report_exit(tmp_path, cause, reason):
     row = MagicMock(id="id", fence=1, folder="", result_streams=(), discount_ppm=0)
     member = MagicMock(wait_until=AsyncMock(), billing=AsyncMock())
     member.reconciler.jobs = {"job": row}
+    member.reconciler.attempts = {"job": MagicMock(id="id")}
     member.vms = LocalVms(member, MagicMock(), tmp_path)
     status = process("job", 1, state="dead", outcome="killed", cause=cause, reason=reason)
     with patch("maxwell.cluster.jobs.local.AttemptJournal"):

@@ -9,7 +9,7 @@ from support.bedrock_provider import SECRET, serving_bedrock
 
 
 def aws_variables(environ):
-    return {name: value for name, value in environ.items() if name.startswith("AWS_")}
+    return {name: value for name, value in environ.items() if "AWS_" in name or "BEDROCK" in name}
 
 
 @pytest.mark.extended
