@@ -1,4 +1,4 @@
-"""What a key's holder cannot do, also after a restart or while its node is cut off."""
+"""Tests the limits on a key's holder, also after a restart or while its node is cut off."""
 
 import signal
 import sys

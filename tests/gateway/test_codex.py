@@ -1,4 +1,4 @@
-"""What Codex needs from the gateway. `tests/frameworks` runs Codex itself."""
+"""Tests the gateway's support for Codex. `tests/frameworks` runs Codex itself."""
 
 import json
 import shlex

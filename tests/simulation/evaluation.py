@@ -20,7 +20,7 @@ from simulation.world import J
 
 
 class Story(NamedTuple):
-    """What happens while a batch runs, and the choices for a batch to which that matters."""
+    """A fault scenario, and the batch options that it requires."""
 
     run: Callable
     kinds: tuple = ("carried",)
@@ -141,7 +141,7 @@ async def _limit_account(via, home, account, limit_microusd):
     await via.client.ask(requests.limit_account(name, f"{_dollars(limit_microusd)}/day"))
 
 
-# What happens while the batch runs.
+# Faults during the batch.
 
 
 async def _victim(world, batch):
@@ -304,7 +304,7 @@ STORIES = (
 """Seeds take these in turn. Their number is odd, so that each also meets default options."""
 
 
-# What its user does then.
+# The user's recovery steps.
 
 
 async def _finish(world, batch):

@@ -107,7 +107,7 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Whether to copy the command's directory if another cluster node runs it. Most VMs can
     move between nodes without it."""
     carried: CarriedPaths | None = None
-    """What `carry` copies; by default, the working directory up to its first placeholder."""
+    """The carried directory; by default, the working directory up to its first placeholder."""
     umask: int | None = None
     """The umask of commands that do not set their own."""
     masked_files: list[str] = []

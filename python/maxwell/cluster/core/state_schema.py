@@ -20,9 +20,9 @@ PAYER_SCHEMA: Final = 6
 ESCALATION_SCHEMA: Final = 7
 """The first schema whose nodes can take over a batch that escalates."""
 DRAIN_DEADLINE_SCHEMA: Final = 7
-# No row holds an option that always pins its job.
 CHARGES_SCHEMA: Final = 7
 """From this version, a report on model calls names its job."""
+# No row holds an option that always pins its job.
 SCHEMA_VERSION: Final = max(PAYER_SCHEMA, *(o.schema for o in JOB_OPTIONS if o.pins != "always"))
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10

@@ -174,7 +174,7 @@ class KeptResults:
         after, is_repaired = 0, True
         while page := await asyncio.to_thread(self.store.shared_with, lost, after):
             if all(node.problem or node.id == lost for node in self.peers()):
-                return False  # What space is left is for running jobs.
+                return False  # The remaining space is for running jobs.
             copies = await asyncio.gather(*map(self._copy, page.values()), return_exceptions=True)
             is_repaired &= all(nodes and isinstance(nodes, list) for nodes in copies)
             after = max(page)

@@ -18,7 +18,7 @@ IMAGES_PATH: Final = "/v1/cluster/images/"
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What an attempt has left. Nodes store it as JSON, so fields may only be added."""
+    """An attempt's result. Nodes store it as JSON, so fields may only be added."""
 
     row: JobRow
     """The job's abridged row as of the exit. `folder` is empty if no file was changed."""

@@ -1,4 +1,4 @@
-"""What the engine keeps of a job's conversations, so that another worker can continue them."""
+"""The state of a job's conversations, which the engine keeps for a replacement worker."""
 
 from __future__ import annotations
 
