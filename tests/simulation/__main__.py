@@ -4,16 +4,21 @@ The last line is a hash of all traces. With a single seed, the trace is printed 
 """
 
 import argparse
+import functools
 import gc
 import hashlib
 import multiprocessing
 import os
 import sys
 import traceback
+import zlib
 from collections import Counter
 from typing import NamedTuple
 
+import pytest
+
 from simulation.seeds import run_seed
+from simulation.stories import STORIES_PER_SEED, all_stories, stories_named, stories_of
 from simulation.world import ViolationError, World
 
 
@@ -25,14 +30,30 @@ class Outcome(NamedTuple):
     faults: Counter
 
 
-def simulate(seed, on_note=None):
-    world, failure = World(seed, on_note=on_note), ""
+def simulate(seed, arguments, on_note=None):
+    """Runs a seed's main scenario and its stories, up to the first failure."""
+    digest, failure, totals, faults = "", "", Counter(), Counter()
+    for scenario in arguments.story or (run_seed, *stories_of(seed, arguments.stories)):
+        part = _run(seed, scenario, on_note)
+        digest, totals, faults = digest + part.digest, totals + part.totals, faults + part.faults
+        if failure := part.failure:
+            break
+    return Outcome(seed, digest, failure, totals, faults)
+
+
+def _run(seed, scenario, on_note):
+    story = "" if scenario is run_seed else scenario.__name__
+    world, failure = World(seed + zlib.crc32(story.encode()), on_note=on_note), ""
+    if story and on_note:
+        on_note(f"story {story}")
     try:
-        world.run(run_seed)
+        world.run(scenario)
     except ViolationError as error:
         failure = str(error)
-    except Exception:
+    except (Exception, pytest.fail.Exception):
         failure = traceback.format_exc()
+    if story and failure:
+        failure = f"story {story}: {failure}"
     jobs = list(world.all_jobs())
     totals = Counter(
         jobs=len(jobs),
@@ -55,19 +76,27 @@ def parse_seeds(text):
     return seeds
 
 
-def outcomes(seeds, workers):
+def parse_story(name):
+    if not (stories := stories_named(name)):
+        raise argparse.ArgumentTypeError(f"no story or module of stories is named {name!r}")
+    return stories
+
+
+def outcomes(arguments):
+    seeds, workers = arguments.seeds, arguments.workers
+    run = functools.partial(simulate, arguments=arguments)
     if len(seeds) == 1:
         trace = []  # Printing to a file would fail while a node's disk is full.
         try:
-            outcome = simulate(seeds[0], trace.append)
+            outcome = run(seeds[0], on_note=trace.append)
         finally:
             print(*trace, sep="\n")
         yield outcome
     elif workers == 1:
-        yield from map(simulate, seeds)
+        yield from map(run, seeds)
     else:
         with multiprocessing.get_context("fork").Pool(workers) as pool:
-            yield from pool.imap(simulate, seeds)
+            yield from pool.imap(run, seeds)
 
 
 def main():
@@ -75,14 +104,19 @@ def main():
     parser.add_argument("seeds", type=parse_seeds)
     parser.add_argument("--workers", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--exit-first", action="store_true", help="stop at the first failure")
+    parser.add_argument("--stories", type=int, default=STORIES_PER_SEED, help="stories per seed")
+    parser.add_argument(
+        "--story", type=parse_story, action="extend", help="run only this story or module"
+    )
     arguments = parser.parse_args()
     if sys.flags.hash_randomization or os.environ.get("PYTHONHASHSEED", "0") != "0":
         # The order of sets of strings must be the same in every process.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
+    all_stories()
     gc.freeze()
     digests, failed, count = [], [], len(arguments.seeds)
     totals, faults = Counter(), Counter()
-    for outcome in outcomes(arguments.seeds, arguments.workers):
+    for outcome in outcomes(arguments):
         digests.append(outcome.digest)
         totals, faults = totals + outcome.totals, faults + outcome.faults
         if outcome.failure:
