@@ -232,21 +232,39 @@ async def test_finished_job_is_explained_without_its_machine(world):
         assert (await node.client.ask(requests.why("j"))).startswith("j finished")
 
 
-@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("then", ["returns", "removed", "stop", "crash"])
 @simulated
-async def test_batch_warns_of_single_copies_while_its_only_peer_is_down(world, is_removed):
+async def test_task_waits_for_its_second_copy_while_the_only_peer_is_down(world, then):
     a, b = await funded_cluster(world, "ab")
     await b.stop()
-    if is_removed:
-        await a.client.remove(b)
-    status = await world.wait(await world.send(define(world, a, WRITES, 2)))
-    assert sum("only copy" in text for text in status.warnings) == (not is_removed)
+    batch = await world.send(define(world, a, WRITES, 2))
+    await asyncio.sleep(20)
+    status = await world.status(batch)
+    assert status.batch.succeeded == 0
+    assert "maxwell node rm b" in str(status.warnings)
+    if then in ("stop", "crash"):
+        await a.stop() if then == "stop" else a.crash()
+        await join(a)
+    await (a.client.remove(b) if then == "removed" else join(b))
+    assert (await world.wait(batch)).batch.succeeded == len(outputs(world)) == 2
+    if then != "removed":
+        a.destroy()
+        await world.wait(batch, b)
+        assert await download(world, b, "j") == ["out1", "out2"]
+
+
+@simulated
+async def test_single_job_warns_of_its_one_copy_while_the_only_peer_is_down(world):
+    a, b = await funded_cluster(world, "ab")
+    await b.stop()
+    status = await world.wait(await world.submit(a, "j", Script((Write("o"),)), kind="carried"))
+    assert sum("only copy" in text for text in status.warnings) == 1
 
 
 @simulated
 async def test_conflict_that_first_appears_in_a_download_fails_it(world):
-    a, b = await funded_cluster(world, "ab")
-    await drain(a)
+    a, b, c = await funded_cluster(world, "abc")
+    await drain(a, c)
     batch = await world.send(define(world, a, Script((Sleep(3), Write("out"))), 2))
     await asyncio.sleep(1)
     a.destroy()

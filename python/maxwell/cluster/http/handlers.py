@@ -257,16 +257,16 @@ class LocalHandlers(Handlers):
 
     def _with_result_notes(self, process: api.Process) -> api.Process:
         """Warns if a job waits for its copies, or a finished batch's directory is out of reach."""
-        notes = [*filter(None, [self._member.results.waits.get(process.name)])]
+        process = self._member.results.with_warning(process)
         for row in self._member.jobs.values() if process.batch and process.outcome else ():
             is_kept = row.batch == process.name and row.folder != row.sent and has_kept_result(row)
             if is_kept and (row.awaits_space or not self._locator.is_up(row.directory_node)):
                 is_member = row.directory_node in self._member.reconciler.members
                 state = "is down or full" if is_member else "was removed"
                 where = f"its directory is on node {row.directory_node}, which {state}"
-                notes = [f"{where}; {download_advice(process.name)}"]
-                break
-        return replace(process, warnings=(*process.warnings, *notes)) if notes else process
+                note = f"{where}; {download_advice(process.name)}"
+                return replace(process, warnings=(*process.warnings, note))
+        return process
 
     def _remember_bid(self, operation: object, process: api.Process) -> None:
         """Stores a VM's new bid in its job's row, so that the bid survives a move."""

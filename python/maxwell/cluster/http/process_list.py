@@ -85,7 +85,8 @@ class ProcessLister:
         return with_batch_totals(found, remote_only=True)
 
     async def _list_local(self, wanted: messages.ListProcesses) -> _Listing:
-        processes = (await self._engine.request(wanted, messages.ProcessList)).processes
+        listed = await self._engine.request(wanted, messages.ProcessList)
+        processes = [*map(self._member.results.with_warning, listed.processes)]
         reconciler = self._member.reconciler
         if reconciler.has_name_conflict:
             return _Listing(processes)

@@ -37,7 +37,7 @@ STORE_FULL: Final = "its store of results is full"
 POLL_INTERVAL_S: Final = 1.0
 REPAIR_RETRY_MS: Final = 10_000
 EXPIRY_INTERVAL_MS: Final = 3_600_000
-_WAITING: Final = "it has exited, and waits until two nodes have stored its results"
+_WAITING: Final = "has exited, and waits until two nodes have stored its results"
 
 
 class KeptResults:
@@ -49,8 +49,8 @@ class KeptResults:
         self.store: Final = ResultStore(state, member.clock)
         self.store.remove_partial()
         self.files: Final = member.files.with_store(self.store)
-        self.waits: Final[dict[str, str]] = {}
-        """Why exited jobs cannot end yet, by name."""
+        self._waits: dict[str, tuple[str, str]] = {}
+        """The exited jobs that cannot end yet, by name: their batch, and the reason."""
         self._checked: set[str] | None = None
         """The IDs of the peers that were up when every result last had a second copy."""
 
@@ -73,7 +73,8 @@ class KeptResults:
     async def keep(self, row: JobRow, process: Process, archive: str) -> tuple[str, list[str]]:
         """Stores an attempt's logs and archive, and returns its `result_id` and their nodes.
 
-        A successful attempt waits for both copies, unless no peer is up or its job is killed.
+        A successful attempt waits for both copies, unless its job is killed. Only a task also
+        waits for a peer that is down, so that other jobs can fail over to a cluster's last node.
         One without files does not wait for space, because logs never hold up a job on a full disk.
         """
         member, result, nodes = self._member, None, list[str]()
@@ -87,20 +88,38 @@ class KeptResults:
                 result = result or await self._store(row, process, archive, paths)
                 nodes = [member.name]
                 nodes += await self._copy(result, row.directory_node if archive else "")
+                if len(nodes) < 2 and archive and row.is_task:
+                    self._require_no_absent_peer()
                 break
             except (MaxwellError, OSError) as error:
                 is_success = process.outcome == "finished" and not process.exit_code
                 must_wait = archive or getattr(error, "code", "") == UNREACHABLE
                 if not (is_success and must_wait and self._is_awaited(row)):
                     break
-                if row.name not in self.waits:
-                    self.waits[row.name] = f"{_WAITING}: {as_job_error(error).message}"
-                    log(f"job {row.name}: {self.waits[row.name]}")
+                wait = row.batch, f"{row.name} {_WAITING}: {as_job_error(error).message}"
+                if row.name not in self._waits:
+                    log(f"job {wait[1]}")
+                self._waits[row.name] = wait
                 await asyncio.sleep(POLL_INTERVAL_S)
-        self.waits.pop(row.name, None)
+        self._waits.pop(row.name, None)
         if len(nodes) < 2:
             self._checked = None
         return result_id if nodes else "", nodes
+
+    def with_warning(self, process: Process) -> Process:
+        """Adds a warning if a job, or one of a batch's jobs, waits for its copies."""
+        wait = self._waits.get(process.name)
+        if process.batch:
+            wait = next((one for one in self._waits.values() if one[0] == process.name), None)
+        return replace(process, warnings=(*process.warnings, wait[1])) if wait else process
+
+    def _require_no_absent_peer(self) -> None:
+        for name, node in sorted(self._member.reconciler.nodes.items()):
+            if not (node.is_up or node.is_removed or name == self._member.name):
+                raise NodeError(
+                    f"node {name} is down; start it, or run `maxwell node rm {name}`",
+                    code=UNREACHABLE,
+                )
 
     def _is_awaited(self, row: JobRow) -> bool:
         now = self._member.reconciler.jobs.get(row.name, row)
