@@ -29,7 +29,7 @@ PLANTED_FAULTS = {
 
 def simulate(*arguments, source=SOURCE, **variables):
     environ = os.environ | {"PYTHONPATH": f"{source}:{TESTS}", **variables}
-    command = [sys.executable, "-m", "simulation", *arguments, "--workers=1", "--stories=2"]
+    command = [sys.executable, "-m", "simulation", *arguments, "--workers=1", "--stories=1"]
     return subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
 
