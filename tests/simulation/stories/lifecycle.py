@@ -5,7 +5,7 @@ from collections import Counter
 
 from maxwell.client import requests
 from maxwell.cluster import node_api_models
-from simulation.machine.programs import Script, Sleep, Write
+from simulation.machine.programs import Compute, Script, Sleep, Write
 from simulation.outages import (
     NOTICE_S,
     OUTAGES,
@@ -26,6 +26,7 @@ from simulation.steps import (
     SPIN,
     await_holder,
     drain,
+    on_row,
     refused,
     running,
     settled,
@@ -33,6 +34,7 @@ from simulation.steps import (
 )
 from simulation.stories import story
 from simulation.tasks import STEPS, TaskBatch
+from simulation.world import attempted
 
 RESTARTING = ("lost", "on-failure", "always")
 PORTABLE = ("carried", "module")
@@ -130,6 +132,7 @@ async def drain_moves_only_restartable_jobs(world):
             runner.crash_api()
         await asyncio.sleep(deadline_s - 2)
         expect(_nodes(moves), runner.name)
+    state = "up" if is_cancelled else "draining"
     if is_cancelled:
         await drain(runner, on=False)
     else:
@@ -138,7 +141,10 @@ async def drain_moves_only_restartable_jobs(world):
     expect([one.is_running for one in moves.attempts], [True] if is_cancelled else [False, True])
     expect(_nodes(moves).count(runner.name), 1)
     expect([one.is_running for one in (*stays.attempts, *pinned.attempts)], [True, True])
-    expect((await peer.client.nodes())[runner.name].state, "up" if is_cancelled else "draining")
+    expect((await peer.client.nodes())[runner.name].state, state)
+    await go_down(runner, STOPS[:3])
+    await come_back(runner)
+    expect((await peer.client.nodes())[runner.name].state, state)
 
 
 @story
@@ -194,7 +200,7 @@ async def queued_work_survives_its_home(world):
         script = SHORT  # Files would have no second node.
     batch = await world.submit(home, "many", script, kind="carried", count=count, parallel=2)
     single = await world.submit(home, "single", SHORT, kind=rng.choice(PORTABLE))
-    await go_down(home, (*OUTAGES, "stop", "stop", "stop", "destroy"))
+    await go_down(home, rng.choice((("stop",), (*OUTAGES, "destroy"))))
     await drain(*peers, on=False)
     heir = min(peers, key=lambda node: (node.name < home.name, node.name))
     await asyncio.wait_for(await_holder(heir, home=home.name), 45)
@@ -232,18 +238,19 @@ async def name_belongs_to_one_job_at_a_time(world):
 async def escalation_repeats_an_interrupted_step(world):
     rng = world.plan
     home, runner = await draw_cluster(world, 2)
-    scripts = {index: Script((Sleep(6), Write(f"t{index}"))) for index in (1, 2)}
+    scripts = {index: Script((Sleep(9), Write(f"t{index}"))) for index in (1, 2)}
     command = ["simulated-program", "eval", "{model}"]
     terms = {"parallel": 2, "escalate": f"model={','.join(STEPS)}", "command": command}
     kind = rng.choice(("carried", "command"))
     batch = world.jobs["eval"] = TaskBatch(scripts, home, home, kind, terms)
     runner = home if kind == "command" else rng.choice((home, runner))
-    async with only_on(runner):
-        await world.send(batch)
+    await drain(*(node for node in world.survivors if node is not runner))
+    await world.send(batch)
+    for kinds in rng.sample((STOPS[:1], STOPS[1:]), 2):
         await soon(world, lambda: len(running(world)) == 2)
-    await asyncio.sleep(rng.uniform(0.5, 2))
-    await go_down(runner, (*STOPS, "stop", "stop"))
-    await come_back(runner)
+        await asyncio.sleep(rng.uniform(0.5, 2))
+        await go_down(runner, kinds)
+        await come_back(runner)
     expect(await ending(batch), SUCCESS)
     expect({job.step for job in batch.members.values()}, {STEPS[0]})
     expect(sum(one.exit_code == 0 for job in world.all_jobs() for one in job.attempts), 2)
@@ -269,3 +276,83 @@ async def job_survives_two_outages_with_growing_tokens(world):
         expect((await world.status(job, node)).node, home.name)
     expect([[*one.files] for one in job.attempts], [["out1"], ["out2"], ["out3"]])
     expect([path.name for path in world.root.glob("work/*")], ["out3"])
+
+
+@story
+async def job_pauses_without_a_lease_and_then_continues(world):
+    rng, nats = world.plan, world.nats
+    runner, _ = nodes = rng.sample(await world.cluster("a", "b", cells=1), 2)
+    is_local = rng.random() < 0.4
+    script = Script((Sleep(10), Compute(16)))
+    (job,) = await _start(rng.choice(nodes), runner, script, j="never" if is_local else "lost")
+    for node in nodes:
+        node.has_had_faults = True
+    if is_local:
+        nats.partition(runner.name)
+    else:
+        rng.choice((nats.stop, lambda: nats.stall_jetstream(True)))()
+    await asyncio.sleep(20.2)
+    cpu_ns = job.attempts[0].cpu_ns
+    await asyncio.sleep(rng.uniform(5, 15))
+    expect((job.attempts[0].cpu_ns, await runner.client.has_lease()), (cpu_ns, False))
+    nats.clear_faults()
+    await asyncio.gather(*map(come_back, nodes))
+    expect((await ending(job), _nodes(job)), (SUCCESS, runner.name))
+
+
+@story
+async def interrupted_submission_runs_once(world):
+    rng = world.plan
+    home, _ = nodes = await draw_cluster(world, 2)
+    await drain(rng.choice(nodes))
+    for state in rng.sample(("reserved", "running", "ended"), 3):
+        job = world.define(home, state, Script((Sleep(2), Write(state))), kind="carried")
+        fault = on_row(
+            world, lambda row, s=state: row.name == row.state == s, rng.choice(nodes).crash_api
+        )
+        if not await attempted(world.send(job)):
+            await soon(world, lambda job=job: attempted(world.send(job)))
+        await asyncio.wait_for(fault, NOTICE_S)
+        await asyncio.gather(*map(come_back, nodes))
+        expect(await ending(job, rng.choice(nodes)), SUCCESS)
+        written = [path.read_text() for path in world.root.glob(f"work/{state}*")]
+        expect(written, [f"{attempt}\n" for attempt in job.attempts])
+
+
+@story
+async def retries_change_nodes_and_restarts_back_off(world):
+    rng = world.plan
+    nodes = await draw_cluster(world, 2, 3)
+    script = Script(exit_codes=(*[1] * len(nodes), 0))
+    terms = rng.choice(({}, {"count": 1, "parallel": 1}))
+    expect(
+        await ending(await world.submit(nodes[0], "j", script, restart="on-failure", **terms)),
+        SUCCESS,
+    )
+    (visited,) = map(_nodes, world.all_jobs())
+    expect((len({*visited[:-1]}), visited[-1]), (len(nodes), visited[0]))
+    script = Script((Sleep(0.1),), (rng.randrange(2),))
+    service = await world.submit(nodes[0], "service", script, kind="carried", restart="always")
+    await asyncio.sleep(12)
+    assert 3 < len(service.attempts) <= 10, _nodes(service)
+
+
+@story
+async def full_node_steps_aside_and_returns(world):
+    rng = world.plan
+    full, home, *_ = await draw_cluster(world, 2, 3)
+    (stays,) = await _start(home, full, stays=rng.choice(("never", *RESTARTING)))
+
+    async def has_state(state):
+        return (await home.client.nodes())[full.name].state == state
+
+    full.disk.is_on_reserve = full.has_had_faults = True
+    await soon(world, lambda: has_state("draining"))
+    batch = await world.submit(home, "many", SHORT, count=3, parallel=3)
+    expect(await ending(batch), SUCCESS)
+    assert full.name not in map(_nodes, batch.members.values())
+    await asyncio.sleep(rng.choice((1, 15)))
+    full.clear_faults()
+    await soon(world, lambda: has_state("up"), 35)
+    expect([attempt.is_running for attempt in stays.attempts], [True])
+    await asyncio.wait_for(_start(home, full, later="never"), NOTICE_S)

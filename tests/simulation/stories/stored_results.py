@@ -6,6 +6,7 @@ import sqlite3
 import tempfile
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from maxwell.cluster.jobs import result_store
@@ -24,6 +25,8 @@ from simulation.outages import (
 )
 from simulation.steps import drain, refused, running
 from simulation.stories import story
+from simulation.tasks import TaskBatch
+from simulation.test_takeover import replace_machine
 from simulation.world import J
 
 WRITES = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
@@ -236,3 +239,93 @@ async def results_stay_until_they_expire(world):
     with refused("MX2032"):
         await _check_download(rng.choice(nodes))
     expect(await ending(batch, rng.choice(nodes)), SUCCESS)
+
+
+@story
+async def task_waits_for_a_peer_that_is_down(world):
+    rng = world.plan
+    runner, peer = await draw_cluster(world, 2)
+    scripts = {n: Script((Sleep(2), Write(f"t{n}"))) for n in range(1, rng.randint(2, 3))}
+    batch = world.jobs["eval"] = TaskBatch(scripts, runner, runner, "carried", {"parallel": 2})
+    await drain(peer)
+    await world.send(batch)
+    await go_down(peer)
+    await await_down(peer, runner)
+    await asyncio.sleep(rng.uniform(5, 10))
+    progress = (await world.status(batch)).batch
+    expect((progress.succeeded, progress.failed), (0, 0))
+    is_removed = rng.random() < 0.5
+    await (runner.client.remove(peer) if is_removed else come_back(peer))
+    expect(await ending(batch), SUCCESS)
+    if is_removed:
+        (peer,) = await world.cluster("c")
+    await soon(world, lambda: _copies(peer) == len(scripts))
+
+
+@story
+async def replaced_machine_gets_the_results_again(world):
+    rng = world.plan
+    lost, other = nodes = await draw_cluster(world, 2)
+    async with only_on(rng.choice(nodes)):
+        await ending(await _submit(other, count := rng.randint(1, 3)))
+    await go_down(lost, ("destroy",))
+    if rng.random() < 0.5:
+        await await_down(lost, other)
+        await other.client.remove(lost)
+    new = await replace_machine(world, lost)
+    await _check_download(new)
+    await soon(world, lambda: _copies(new) == count)
+
+
+@story
+async def job_waits_for_a_node_with_its_input(world):
+    rng = world.plan
+    holders = await draw_cluster(world, 2)
+    await drain(*holders)
+    batch = await _submit(holders[0], 1)
+    await asyncio.sleep(1)
+    for node in holders:
+        await go_down(node, ("stop", "crash_engine"))
+    (runner,) = await world.cluster("c")
+    await asyncio.sleep(rng.uniform(10, 60))
+    await come_back(rng.choice(holders))
+    await soon(world, lambda: _written(world), 60)
+    await come_back(holders[0])
+    expect(await ending(batch, runner), SUCCESS)
+    await soon(world, lambda: _files(world.root / "work") == _written(world))
+
+
+@story
+async def only_a_power_failure_withholds_unsaved_results(world):
+    rng = world.plan
+    nodes = await draw_cluster(world, 1, 2)
+    runner = nodes[0]
+    await drain(*nodes[1:])
+    for kind in rng.sample(("lose_power", rng.choice(("crash", "stop"))), 2):
+        script = Script((Sleep(2), Write(kind)))
+        job = await world.submit(rng.choice(nodes), kind, script, kind="carried")
+        await world.running(job)
+        await asyncio.sleep(1)
+        runner.pause("api")
+        await asyncio.sleep(3)
+        await go_down(runner, (kind,))
+        await come_back(runner)
+        found = (await ending(job))[0], (world.root / "work" / kind).exists()
+        expect(found, ("lost", False) if kind == "lose_power" else ("finished", True))
+
+
+@story
+async def full_stores_hold_work_back_and_lose_none(world):
+    rng = world.plan
+    nodes = await draw_cluster(world, 2)
+    batch = await _submit(nodes[0], count := rng.randint(8, 9), parallel=1)
+    with patch.object(result_store, "shutil", wraps=shutil) as disk:
+        disk.disk_usage.return_value = SimpleNamespace(total=0, free=12_000)
+        await asyncio.sleep(30)
+        with refused("MX2022"):
+            await world.submit(rng.choice(nodes), "more", WRITES, kind="carried")
+        del world.jobs["more"]
+        progress = (await world.status(batch)).batch
+        assert progress.failed == 0 < progress.succeeded < count, progress
+    expect(await ending(batch), SUCCESS)
+    await _check_download(nodes[1])
