@@ -1,7 +1,5 @@
 """`fund BATCH --spend-max` raises the total of a running batch."""
 
-import asyncio
-
 import pytest
 
 from maxwell.client import requests
@@ -40,7 +38,6 @@ async def test_new_total_survives_the_loss_of_the_home(world):
     batch = await world.send(define(world, a, AGENT, 4, total_spend_max="0.02 USD", restart="lost"))
     await world.until(lambda: len(running(world)) == 2)
     await fund(batch, b, "1 USD")
-    await asyncio.sleep(3)
     a.destroy()
     assert (await world.wait(batch, b)).batch.succeeded == 4
     await b.client.remove(a)

@@ -189,11 +189,15 @@ class LocalHandlers(Handlers):
         return await self.cluster_usage.add_reservations(request, await super().usage(request))
 
     async def fund(self, request: Request) -> Response:
-        """Also passes a batch's raised total on to its jobs on any node."""
-        response = await super().fund(request)
-        status = msgspec.json.decode(response.body, type=api.Process)
-        await JobFunding(self._member, self._engine).follow_total(status)
-        return response
+        """Also passes a batch's raised total on to its jobs on any node, and replicates it."""
+        funding = read_funding(await read_json_body(request, api.Fund), request.path_params["name"])
+        result = await self._engine.request(funding, messages.ProcessList)
+        if result.is_cluster_batch:
+            await JobFunding(self._member, self._engine).follow_total(result.processes[0])
+            assert self._engine.replication is not None
+            async with self._engine.replication(funding):
+                pass
+        return json_response(self._for_client(result.processes[0]))
 
     async def kill(self, request: Request) -> Response:
         """Kills a local process or batch.
