@@ -68,6 +68,8 @@ async def outage_applies_each_restart_policy(world):
     if kind not in ("stop", "crash_engine"):
         expect((await world.status(never, peer)).state, "unknown")
     await come_back(runner)
+    # A replaced attempt stays paused until its node reads the job's row again.
+    await soon(world, lambda: not any(job.attempts[0].is_running for job in others))
     for job in others:
         expect([attempt.is_running for attempt in job.attempts], [False, True])
         status = await world.status(job, rng.choice(nodes))
@@ -284,7 +286,11 @@ async def job_pauses_without_a_lease_and_then_continues(world):
     runner, _ = nodes = rng.sample(await world.cluster("a", "b", cells=1), 2)
     is_local = rng.random() < 0.4
     script = Script((Sleep(10), Compute(16)))
-    (job,) = await _start(rng.choice(nodes), runner, script, j="never" if is_local else "lost")
+    terms = {"kind": rng.choice(PORTABLE), "funds": "100 J"}
+    terms["restart"] = "never" if is_local else "lost"
+    async with only_on(runner):
+        await world.running(job := await world.submit(rng.choice(nodes), "j", script, **terms))
+    await asyncio.sleep(rng.uniform(1, 3))
     for node in nodes:
         node.has_had_faults = True
     if is_local:
