@@ -18,6 +18,9 @@ really did. They are checked at every step. Once the faults stop, every job must
 `node rm`, one retry must complete a task list, requests must succeed and the records must pass
 `maxwell audit`. `reports.py` then checks every bill, file and log that users can see.
 
+Each seed then runs a few of the `stories`, which draw their parameters but expect exact results.
+Add one for each new promise of the manual. `--stories N` sets their number; CI runs one per seed.
+
 A scenario runs under the same invariants, and prints its trace if it fails:
 
     @simulated

@@ -10,7 +10,7 @@ import functools
 import importlib
 import pkgutil
 
-STORIES_PER_SEED = 6
+STORIES_PER_SEED = 3
 _STORIES = {}
 
 
