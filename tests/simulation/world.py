@@ -113,6 +113,7 @@ class World:
 
     def note(self, text):
         if not self._is_over:
+            text = re.sub(r"SHA-256 \w+", "SHA-256", text)  # Archives contain real file times.
             line = f"{self.loop.time():11.6f} {text.replace(str(self.root), '')}"
             self.trace.append(line)
             if self._on_note is not None:

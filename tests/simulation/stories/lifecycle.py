@@ -185,6 +185,8 @@ async def queue_fills_exactly_the_free_capacity(world):
     batch = await world.submit(nodes[0], "j", SPIN, **terms, **needs)
     for ended in range(2):
         await asyncio.sleep(3)
+        # A job that did not fit may wait until its message is published again.
+        await soon(world, lambda: len(running(world)) >= 2 * each, 12)
         expect(Counter(running(world).values()), {"a": each, "b": each})
         expect(len(batch.members), 2 * each + ended)
         await world.kill(batch if ended else rng.choice([*batch.members.values()]), nodes[1])
@@ -252,7 +254,8 @@ async def escalation_repeats_an_interrupted_step(world):
         await soon(world, lambda: len(running(world)) == 2)
         await asyncio.sleep(rng.uniform(0.5, 2))
         await go_down(runner, kinds)
-        await come_back(runner)
+        await runner.start()
+    await come_back(runner)
     expect(await ending(batch), SUCCESS)
     expect({job.step for job in batch.members.values()}, {STEPS[0]})
     expect(sum(one.exit_code == 0 for job in world.all_jobs() for one in job.attempts), 2)
