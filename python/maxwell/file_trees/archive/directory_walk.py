@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 DEPTH_MAX: Final = 256
 PATH_BYTES_MAX: Final = 4_095
-_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class TreeEntry(NamedTuple):
@@ -31,7 +31,7 @@ class TreeEntry(NamedTuple):
 @contextmanager
 def open_directory(path: Path | str, parent_fd: int | None = None) -> Generator[int]:
     """Opens a directory; fails if the last path component is a symlink."""
-    fd = os.open(path, _DIRECTORY_FLAGS, dir_fd=parent_fd)
+    fd = os.open(path, DIRECTORY_FLAGS, dir_fd=parent_fd)
     try:
         yield fd
     finally:
@@ -149,9 +149,9 @@ def remove_tree(path: Path) -> None:
                     continue
                 name = pending.pop()
                 with suppress(OSError):
-                    if not stat.S_ISDIR(os.lstat(name, dir_fd=fd).st_mode):
-                        os.unlink(name, dir_fd=fd)
-                        continue
+                    os.unlink(name, dir_fd=fd)
+                    continue
+                with suppress(OSError):
                     _make_accessible(fd, name)
                     parent = os.fstat(fd)
                     fd = _enter(fd, name)
@@ -173,6 +173,6 @@ def _make_accessible(parent_fd: int, name: str) -> None:
 
 def _enter(fd: int, name: str) -> int:
     """Opens a directory relative to `fd`, and closes `fd` on success."""
-    child = os.open(name, _DIRECTORY_FLAGS, dir_fd=fd)
+    child = os.open(name, DIRECTORY_FLAGS, dir_fd=fd)
     os.close(fd)
     return child
