@@ -118,3 +118,15 @@ def test_only_a_finished_jobs_files_are_reused_until_they_are_idle(job, monkeypa
     monkeypatch.setattr(tree_pool, "IDLE_S", 0)
     job.directories.trees.trim(is_disk_full=False)
     assert not os.listdir(job.state / "jobs/spare")
+
+
+def test_new_bytecode_of_a_carried_environment_is_not_a_result(tmp_path):
+    (job := Job(tmp_path)).start(
+        f"{SETUP}; mkdir d/__pycache__; touch d/pyvenv.cfg d/__pycache__/old.pyc"
+    )
+    script = "for d in . d d/e; do mkdir -p $d/__pycache__; touch $d/__pycache__/m.pyc; done"
+    script += "; touch d/e/m.pyc"
+    expected = ["./__pycache__", "./__pycache__/m.pyc", "./d/e/m.pyc", "."], []
+    assert run(job, "fresh", script, reuses=False)[1:] == expected
+    assert run(job, "pooled", script)[1:] == expected
+    assert with_overlays(job, lambda: run(job, "mounted", script))[1:] == expected

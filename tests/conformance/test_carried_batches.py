@@ -13,7 +13,7 @@ from conformance.deployment import cli, deploy
 from conformance.steps import one_cent_call
 from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, NodeError
 from maxwell.file_trees.archive.index import LARGE_BYTES
 from support.program import await_true
 from support.provider import serving
@@ -181,3 +181,18 @@ def test_next_attempt_has_the_files_of_an_interrupted_one(cluster, home, event):
     assert Path("resumed").read_bytes() == b"1" + bytes(LARGE_BYTES)
     home.drain("worker", on=False)
     home.drain("home")
+
+
+def test_download_says_how_to_leave_out_a_tasks_environment(home):
+    command = ["sh", "-c", "mkdir .venv; echo 1 | tee .venv/pyvenv.cfg out"]
+    batch = home.submit(command, tasks=TASKS[:1], carry=True, cwd="runs/{id}")
+    assert batch.wait().exit_code == 0
+    with pytest.raises(NodeError) as raised:
+        batch.download("got")
+    assert "--exclude .venv" in raised.value.hint
+    assert "node ls" not in raised.value.hint
+    assert os.listdir("got/runs/a") == ["out"]
+    batch = home.submit(command, tasks=TASKS[1:], carry=True, cwd="runs/{id}", exclude=[".venv"])
+    assert batch.wait().exit_code == 0
+    batch.download("got")
+    assert os.listdir("got/runs/b") == ["out"]

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 from maxwell.client.requests import directory_path
 from maxwell.errors import ConfigError, NodeError
-from maxwell.file_trees.write_back.report import RENAMED
+from maxwell.file_trees.write_back.report import PROTECTED, RENAMED
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
 
 if TYPE_CHECKING:
@@ -16,6 +16,19 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.records.task_results import Task
+
+_UNWRITTEN: Final = "some files could not be written"
+_REFUSED: Final = "some paths are protected"
+_HINTS: Final = {
+    RENAMED: "download to an empty directory, and give each task its own --workdir",
+    _UNWRITTEN: "see the warnings, and download to an empty, writable directory with free space",
+    _REFUSED: "a download never writes a .venv or changes your repository; submit with "
+    "`--exclude .venv`, or have the job use another name for the paths in the warnings",
+}
+_ABSENT_HINT: Final = (
+    f"results are kept for {RESULT_DAYS} days; if `maxwell node ls` shows a node as down, "
+    "start it and download again"
+)
 
 
 class ResultPlan:
@@ -55,7 +68,7 @@ class ResultPlan:
     def on_written(self, job: str, path: str, warnings: list[str], is_complete: bool) -> None:
         """Takes in what `write_results` has returned for one of `archives`."""
         if not is_complete:
-            self.missing[job] = "some files could not be written"
+            self.missing[job] = _REFUSED if any(PROTECTED in w for w in warnings) else _UNWRITTEN
         elif path in self._must_not_conflict and any(w.startswith(RENAMED) for w in warnings):
             self.missing[job] = RENAMED
 
@@ -78,8 +91,5 @@ class ResultPlan:
             raise NodeError(
                 f"results are missing for {'; '.join(groups)}",
                 code="MX2032",
-                hint="download to an empty directory, and give each task its own --workdir"
-                if jobs.keys() == {RENAMED}
-                else f"results are kept for {RESULT_DAYS} days; if `maxwell node ls` shows a node "
-                "as down, start it and download again",
+                hint="; ".join(dict.fromkeys(_HINTS.get(why, _ABSENT_HINT) for why in jobs)),
             )

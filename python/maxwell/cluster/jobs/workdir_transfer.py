@@ -38,6 +38,7 @@ from maxwell.file_trees.write_back.archive_reader import (
     files_of,
     has_same_entries,
 )
+from maxwell.file_trees.write_back.baseline import is_bytecode_cache
 from maxwell.file_trees.write_back.policy import Policy
 from maxwell.file_trees.write_back.report import (
     EXCLUDED,
@@ -93,6 +94,15 @@ def undelivered_path(digest: str) -> Path:
 def directory_name(name: str, fence: int) -> str:
     """Returns the working directory name for one run of a job."""
     return f"{name}.{fence}"
+
+
+def _is_new_library_bytecode(entry: TreeEntry, carried: Mapping[str, tarfile.TarInfo]) -> bool:
+    """Returns whether Python has added an entry to the cache of a carried virtual environment."""
+    return (
+        is_bytecode_cache(entry.path)
+        and entry.path not in carried
+        and any(f"{parent}/pyvenv.cfg" in carried for parent in Path(entry.path).parents)
+    )
 
 
 class JobDirectories:
@@ -217,9 +227,10 @@ class JobDirectories:
         directory, changes = self._root / name, None
         rules, report = IgnoreRules(patterns), Report()
         untouched, overlay = set[str](), Overlay(directory)
+        members: Mapping[str, tarfile.TarInfo] = {}
 
         def is_excluded(entry: TreeEntry) -> bool:
-            if entry.path in untouched:
+            if entry.path in untouched or _is_new_library_bytecode(entry, members):
                 return True
             if is_match := rules.is_excluded(entry):
                 report.add(NOT_WRITTEN, EXCLUDED, entry.path)
