@@ -3,13 +3,10 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
 
 from maxwell.client import cluster_nodes, requests
-from maxwell.gateway.shared.billing_ipc import Settle
 from maxwell.records.model_bill import total
 from simulation.jobs import Job
-from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.programs import Attempt, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
@@ -153,18 +150,14 @@ async def test_last_task_keeps_its_step_although_no_other_node_is_busy(world, br
 @pytest.mark.parametrize("bad", ["b", "ab"])
 @simulated
 async def test_rejected_key_ends_a_batch_only_if_no_node_works(world, monkeypatch, bad, after):
-    to_engine = ScriptedGateway._to_engine
-
-    def blame_key(self, number, message):
-        if isinstance(message, Settle) and message.call.failed:
-            message = replace(message, call=replace(message.call, blocker="key"))
-        to_engine(self, number, message)
-
     def script_on(job, node):
         is_rejected = node.name in bad and int(job.name[2:]) > after
-        return Script((CALL._replace(answers=("rejected",)),)) if is_rejected else job.script
+        return (
+            Script((CALL._replace(answers=("rejected",), blocker="key"),))
+            if is_rejected
+            else job.script
+        )
 
-    monkeypatch.setattr(ScriptedGateway, "_to_engine", blame_key)
     monkeypatch.setattr(Job, "script_on", script_on)
     a, _ = await funded_cluster(world, "ab")
     status = await world.wait(await world.send(define(world, a, Script((CALL,)), 24, parallel=4)))

@@ -26,7 +26,8 @@ class Call(NamedTuple):
 
     If it has a `share`, it states no output maximum: it takes as little as that to let other calls
     run, or as little as `price` if the limit has no more. `slots` limits a node's concurrent calls.
-    The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final.
+    The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final,
+    and is blamed on `blocker`.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
@@ -37,6 +38,7 @@ class Call(NamedTuple):
     is_awaited: bool = True
     is_discarded: bool = False
     answers: tuple = ()
+    blocker: str = ""
 
 
 class Write(NamedTuple):
