@@ -310,10 +310,20 @@ STORIES = (
 async def _finish(world, batch):
     """Waits for the batch through any node, checks its results, and returns its status."""
     via = world.plan.choice(world.survivors)
+    if len(world.survivors) == 1 < len(world.nodes):
+        await eventually(world, "the batch ends", _has_ended_on_last_node, world, batch, via)
     await eventually(world, "the batch ends", world.wait, batch, via)
     if not world.is_calm:  # Jobs that were counted as lost continue once their node returns.
         await eventually(world, "the batch's late jobs end", _is_idle, world)
     return await check_tasks(world, batch, via)
+
+
+async def _has_ended_on_last_node(world, batch, node):
+    """Removes the lost nodes only if the batch asks for that, because its results have no copy."""
+    status = await world.status(batch, node)
+    if any("waits until two nodes" in text and "node rm" in text for text in status.warnings):
+        await remove_lost(world)
+    return status.outcome is not None
 
 
 async def _is_idle(world):
