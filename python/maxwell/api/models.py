@@ -66,6 +66,8 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     memory_max_bytes: int
     disk_max_bytes: int
     allow_hosts: tuple[str, ...]
+    owner: str = ""
+    """The name of the job that it belongs to, if any."""
 
 
 class CarriedPaths(msgspec.Struct, kw_only=True, frozen=True, forbid_unknown_fields=True):
