@@ -64,3 +64,40 @@ def parse_allowlist(entries: Iterable[str]) -> list[Endpoint]:
             # The port is forwarded into the sandbox, which cannot bind a privileged port.
             raise ValueError(f"{host} requires a port of at least {_UNPRIVILEGED_PORT_MIN}")
     return list(dict.fromkeys(endpoints))
+
+
+def matches_host(pattern: str, host: str) -> bool:
+    """Returns whether a host, `*.DOMAIN` or `*` includes a normalised host or wildcard."""
+    return host.endswith(pattern[1:]) if pattern.startswith("*") else host == pattern
+
+
+def covers(entry: Endpoint, other: Endpoint) -> bool:
+    """Returns whether an allowlist entry permits everything that another one does.
+
+    A wildcard covers neither an address nor `localhost`, because listing those opens private hosts.
+    """
+    is_name = other.host != "localhost" and _HOSTNAME.fullmatch(other.host.removeprefix("*."))
+    return entry == other or (
+        entry.port == other.port and bool(is_name) and matches_host(entry.host, other.host)
+    )
+
+
+def narrow_allowlist(wanted: Iterable[str], permitted: Iterable[str]) -> tuple[str, ...]:
+    """Returns the intersection of two allowlists. Fully permitted entries keep their spelling.
+
+    >>> narrow_allowlist(["pypi.org", "a.test", "10.0.0.5"], ["pypi.org", "a.test:443"])
+    ('pypi.org', 'a.test:443')
+    """
+    limits = parse_allowlist(permitted)
+    entries: list[str] = []
+    for entry in wanted:
+        endpoints = parse_allowlist([entry])
+        kept = [one for one in endpoints if any(covers(limit, one) for limit in limits)]
+        if kept == endpoints:
+            entries.append(entry)
+            continue
+        kept += [limit for limit in limits if any(covers(one, limit) for one in endpoints)]
+        for one in kept:
+            has_both = all((one.host, port) in kept for port in _DEFAULT_PORTS)
+            entries.append(str(one).rpartition(":")[0] if has_both else str(one))
+    return tuple(dict.fromkeys(entries))
