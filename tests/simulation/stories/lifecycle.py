@@ -53,7 +53,7 @@ async def _start(home, runner, script=IDLE, **policies):
             kind = world.plan.choice(PORTABLE)
             jobs.append(await world.submit(home, name, script, kind=kind, restart=restart))
             await world.running(jobs[-1])
-    await asyncio.sleep(world.plan.uniform(1, 3))
+    await asyncio.sleep(world.plan.uniform(2.1, 4))  # Their rows now say that they have started.
     return jobs
 
 
@@ -289,7 +289,7 @@ async def job_pauses_without_a_lease_and_then_continues(world):
     runner, _ = nodes = rng.sample(await world.cluster("a", "b", cells=1), 2)
     is_local = rng.random() < 0.4
     script = Script((Sleep(10), Compute(16)))
-    terms = {"kind": rng.choice(PORTABLE), "funds": "100 J"}
+    terms = rng.choice(({"kind": "carried"}, {"kind": "module", "funds": "100 J"}))
     terms["restart"] = "never" if is_local else "lost"
     async with only_on(runner):
         await world.running(job := await world.submit(rng.choice(nodes), "j", script, **terms))

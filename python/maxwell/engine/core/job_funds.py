@@ -9,6 +9,7 @@ from __future__ import annotations
 import weakref
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.working_balance import RENT_S_MIN
 from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ class JobFunds:
         """The account's credits that top-ups must leave for pending processes."""
         self.account_credits: int | None = None
         """The account's balance at the latest top-up; None if it has an income or is remote."""
+        self.may_reserve_more = False
+        """Whether a remote job's account may extend its reservation once it can be asked."""
         self.is_budget_announced = False
         """Whether a warning has named the default budget."""
         self.pause_reserve_credits = 0
@@ -161,7 +164,8 @@ class JobFunds:
     def within_reservation(self, credits: int) -> int:
         """Limits a top-up of `credits` to the unused part of the job's reservation, if any.
 
-        A job that is paid from another node may use only what that node has reserved for it.
+        A job that is paid from another node may use only what that node has reserved for it. While
+        that node is silent, this one advances the rent, so that the job can wait.
         """
         reserved_uj = self._entry.config.reserved_uj
         if reserved_uj is None:
@@ -169,6 +173,8 @@ class JobFunds:
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.account_paid
         reserved_uj -= self._entry.carried_uj if self._entry.judged_exit else 0
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
+        if self.may_reserve_more and (slot := self._entry.slot) and self.is_low(slot):
+            left = max(left, RENT_S_MIN * rent_per_second(slot.memory_bytes) - slot.purse)
         return min(credits, max(0, left))
 
     def refillable(self, ledger: Ledger, credits: int) -> int:
