@@ -92,6 +92,13 @@ def test_sandbox_is_a_job_without_the_hosts_files_or_variables(node, options, bo
     assert box.get_metrics()[0].mem_total == 512 << 20
 
 
+def test_listings_show_metadata_and_no_token(node, box):
+    for arguments in (["ps"], ["ps", box.sandbox_id], ["why", box.sandbox_id]):
+        text = node.request(*arguments, "--json")
+        assert "sandbox a b=c&d" in text
+        assert box._envd_access_token not in text
+
+
 def test_commands(box):
     with pytest.raises(CommandExitException) as failure:
         box.commands.run("whoami; echo $A >&2; exit 3", user="root", envs={"A": "é"}, **PATIENT)
@@ -389,6 +396,7 @@ def test_sandbox_is_used_through_any_node_of_a_cluster(tmp_path):
             assert job_of(nodes.home, sandbox).node == "worker"
             listed = Sandbox.list(**elsewhere).next_items()
             assert [one.sandbox_id for one in listed] == [created.sandbox_id]
+            assert sandbox._envd_access_token not in nodes.home.request("ps", "--json")
             start_echo_server(sandbox)
             assert visit(sandbox, elsewhere, 8000).status_code == 200
             sandbox.set_timeout(7_200)
@@ -396,3 +404,7 @@ def test_sandbox_is_used_through_any_node_of_a_cluster(tmp_path):
             assert sandbox.connect().files.read("echo.py") == ECHO_SERVER
             assert sandbox.kill()
             assert not created.is_running()
+            token = sandbox._envd_access_token.encode()
+            files = [path for path in tmp_path.rglob("*") if path.suffix in {".blk", ".jsonl"}]
+            assert any(path.suffix == ".blk" for path in files), "NATS has no files here"
+            assert not [path for path in files if token in path.read_bytes()]

@@ -66,6 +66,10 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     memory_max_bytes: int
     disk_max_bytes: int
     allow_hosts: tuple[str, ...]
+    timeout_ms: int | None = None
+    """The length of its last timeout, which restarts when a pause ends."""
+    is_timed_out: bool = False
+    """Whether its timeout has paused it."""
     owner: str = ""
     """The name of the job that it belongs to, if any."""
 

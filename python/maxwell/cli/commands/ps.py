@@ -48,7 +48,9 @@ def command(
             processes, code = client.processes(ended=ended), 0
         warn_if_incomplete(client)
     if json:
-        print_json(processes)
+        from maxwell.api.sandbox_label import without_token
+
+        print_json([without_token(process) for process in processes])
     elif settings.quiet:
         from maxwell.config.batches import split_member_name
 

@@ -271,7 +271,9 @@ def command(
         None if no_page else port,
         None if http_address is None else parse_bind_address(http_address),
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
-        None if e2b_address is None else _e2b(e2b_address, fleet.node, allow_tenant_builds),
+        None
+        if e2b_address is None
+        else _e2b(e2b_address, fleet.node, allow_tenant_builds, settings),
     )
     state_dir = StateDirectory(state or default_state_dir())
     with closing(state_dir), ExitStack() as stack:
@@ -328,7 +330,9 @@ def command(
     return 0
 
 
-def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress, E2bSettings]:
+def _e2b(
+    text: str, node: NodeConfig, allows_builds: bool, settings: Settings
+) -> tuple[BindAddress, E2bSettings]:
     """Returns the endpoint's address and settings, or raises `ConfigError`."""
     from maxwell.config.schema import tenant_disk_bytes
     from maxwell.daemon.e2b.settings import E2bSettings
@@ -339,6 +343,7 @@ def _e2b(text: str, node: NodeConfig, allows_builds: bool) -> tuple[BindAddress,
         cores_max=min(node.cells, len(os.sched_getaffinity(0))),
         allows_tenant_ports=node.tenant_ports_max > 0,
         allows_tenant_builds=allows_builds,
+        is_quiet=settings.quiet,
         tenant_disk_bytes=tenant_disk_bytes(node),
     )
 

@@ -148,6 +148,8 @@ def command(
 
 
 def _explain_job(job: SyncProcess, *, json: bool) -> None:
+    from maxwell.api.sandbox_label import without_token
+
     text, status = with_node(job.why()), job.info()
     if status.batch and status.outcome is None:
         from maxwell.cli.ui.pause_notices import active_jobs
@@ -161,7 +163,7 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
     dollars = _dollars_of_job(job, status) if status.models and not is_large else None
     if json:
         extra = {} if dollars is None else {"dollars": dollars}
-        print_json({"process": status, "why": text, **extra})
+        print_json({"process": without_token(status), "why": text, **extra})
         return
     lines = printable(text).rstrip().split("\n")
     if dollars is not None:

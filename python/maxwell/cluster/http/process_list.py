@@ -15,6 +15,7 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.api.abridged_text import listed_bytes_max
 from maxwell.api.batch_totals import with_batch_totals
+from maxwell.api.sandbox_label import without_token
 from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_row_details
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
@@ -68,7 +69,7 @@ class ProcessLister:
         copies = [copy for listing in listings.values() for copy in listing.rows]
         rows = {row.name: row for _, row in sorted(copies, key=lambda c: (c[0], c[1].pid))}
         found = [
-            self.with_job_details(process, node, rows.get(process.name))
+            self.with_job_details(without_token(process), node, rows.get(process.name))
             for node, listing in listings.items()
             for process in listing.processes
             if _is_current(process, node, rows.get(process.name))

@@ -25,7 +25,7 @@ from maxwell.vm.images.store import resolve_image
 from maxwell.vm.images.template_images import add_names, held, remove_names
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
     from pathlib import Path
 
     from maxwell.daemon.e2b.build_plan import Action, Definition
@@ -120,6 +120,9 @@ class Builder:
                 env=settings.env, description=description, config=config, template=template
             )
 
+        async def boot(image: Image) -> None:
+            await self._templates.boot(image, build.log)
+
         tasks = await _skip_cached(work, tasks)
         build.step = _FINALIZE
         if not tasks and not definition.force:
@@ -127,11 +130,13 @@ class Builder:
             for image in await in_background(work.images.list):
                 if image.template == wanted:
                     build.log("the template is unchanged")
+                    await boot(image)
                     await self._templates.require_writable(build.name, build.tags)
                     return await in_background(add_names, image, names)
         build.log("waiting for a turn to build")
         async with self._slots.take(work.caller.grant_id):
-            if tasks or info.start_command or info.ready_command:
+            # A sandbox also proves that a tenant may use the machine that `boot` starts.
+            if tasks or info.start_command or info.ready_command or info.grant_id:
                 try:
                     async with asyncio.timeout(BUILD_S_MAX):
                         await self._run_in_vm(work, tasks, settings, info)
@@ -140,7 +145,7 @@ class Builder:
             build.log("writing the image")
             await self._templates.require_writable(build.name, build.tags)
             return await store_image(
-                work.caller, work.images, work.base, work.layers, metadata(), names
+                work.caller, work.images, work.base, work.layers, metadata(), names, boot
             )
 
     async def _run_in_vm(
@@ -200,11 +205,14 @@ async def store_image(
     layers: Sequence[Layer],
     metadata: Metadata,
     names: Sequence[str],
+    boot: Callable[[Image], Awaitable[None]],
 ) -> None:
-    """Stores an image, unless its owner's grant ends meanwhile."""
+    """Stores an image and names it after `boot`, unless its owner's grant ends meanwhile."""
     await caller.require_active_grant()
-    _, hold = await in_background(images.add, base, layers, metadata, names)
-    hold.close()
+    image, hold = await in_background(images.add, base, layers, metadata, ())
+    with hold:
+        await boot(image)
+        await in_background(add_names, image, names)
     try:
         await caller.require_active_grant()
     except E2bError:

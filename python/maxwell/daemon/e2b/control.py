@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from datetime import datetime
 from http import HTTPStatus
@@ -95,7 +96,11 @@ class SandboxControl:
         template = await self._templates.find(body.template_id, caller.grant_id)
         retry_key = request.headers.get("idempotency-key", "")
         retry_key = retry_key and f"{request.headers['x-api-key']} {retry_key}"
-        sandbox = await self._factory.create(caller, body, template, retry_key)
+        departure = asyncio.ensure_future(request.receive())  # Only a disconnect follows the body.
+        try:
+            sandbox = await self._factory.create(caller, body, template, retry_key, departure)
+        finally:
+            departure.cancel()
         return json_response(_connection(sandbox, request), HTTPStatus.CREATED)
 
     async def _list(self, request: Request, caller: Caller) -> Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import secrets
 from contextlib import closing, suppress
@@ -13,16 +14,19 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.api.exec_models import ExecRequest
+from maxwell.api.sandbox_label import LABEL
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.guest_commands import AGENT, guest_path, run_command, start_command
 from maxwell.daemon.e2b.network import NetworkRules, allowed_hosts
-from maxwell.daemon.e2b.sandbox import LABEL, NotFound, Record, exit_of, find_sandbox, new_id
+from maxwell.daemon.e2b.sandbox import NotFound, Record, exit_of, find_sandbox, new_id
 from maxwell.daemon.e2b.template_store import BASE, DEFAULT_USER
 from maxwell.daemon.http.job_access import START_TIMEOUT_S
 from maxwell.daemon.http.responses import encode
 from maxwell.daemon.http.sandbox_submissions import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
+    from starlette.types import Message
+
     from maxwell.daemon.e2b.callers import Caller
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.e2b.settings import E2bSettings
@@ -32,6 +36,7 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 300
 METADATA_BYTES_MAX: Final = 8 << 10
 READY_TIMEOUT_S: Final = 300
+_CLIENT_LEFT: Final = "its client left before it was ready"
 _UNTIL_READY: Final = 'until "$0" -l -c "$1"; do sleep 0.2; done'
 
 Seconds: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=TIMEOUT_S_MAX)]
@@ -67,26 +72,41 @@ class SandboxFactory:
     def __init__(self, settings: E2bSettings, clock: Clock) -> None:
         self._settings = settings
         self._clock = clock
+        self._waiters: dict[str, int] = {}
+        """The number of requests for each sandbox whose ID no client has received."""
 
     async def create(
-        self, caller: Caller, body: NewSandbox, template: Template, retry_key: str = ""
+        self,
+        caller: Caller,
+        body: NewSandbox,
+        template: Template,
+        retry_key: str = "",
+        departure: asyncio.Future[Message] | None = None,
     ) -> Sandbox:
         """Returns a sandbox that is ready. Requests with the same `retry_key` get the same one.
+
+        `departure` completes when the client leaves. The last one to leave kills the sandbox.
 
         Raises:
             E2bError: it was not created, or has been killed.
         """
         _check_features(body)
         seed = retry_key.encode() or secrets.token_bytes(32)
-        name = new_id(seed, caller.grant_id)
-        await caller.node.ask(
-            api.Submitted, "POST", "/processes", self._submission(name, body, template)
-        )
-        sandbox = await find_sandbox(caller.node, name)
+        sandbox = await self._submit(caller, body, template, seed)
         if sandbox.is_paused:
             return sandbox  # An earlier request with this key created it.
+        if sandbox.id in self._waiters:
+            self._waiters[sandbox.id] += 1
+        preparation = asyncio.create_task(_prepare(sandbox, template))
+        if departure is not None:
+            await asyncio.wait((preparation, departure), return_when=asyncio.FIRST_COMPLETED)
+            if departure.done():
+                preparation.cancel()
+                await self._leave(sandbox)
+                raise E2bError(HTTPStatus.REQUEST_TIMEOUT, _CLIENT_LEFT)
+        self._waiters.pop(sandbox.id, None)
         try:
-            await _prepare(sandbox, template)
+            await preparation
             on_timeout = "pause" if body.auto_pause else "kill"
             timeout = TIMEOUT_S if body.timeout is None else body.timeout
             request = api.Timeout(timeout=f"{timeout} s", on_timeout=on_timeout)
@@ -94,6 +114,29 @@ class SandboxFactory:
         except Exception as error:
             raise await _abandon(sandbox, error) from None
         return sandbox
+
+    async def _submit(
+        self, caller: Caller, body: NewSandbox, template: Template, seed: bytes
+    ) -> Sandbox:
+        name = new_id(seed, caller.grant_id)
+        submission = self._submission(name, body, template)
+        await caller.node.ask(api.Submitted, "POST", "/processes", submission)
+        try:
+            sandbox = await find_sandbox(caller.node, name)
+        except NotFound:
+            ended = await exit_of(caller.node, name)
+            if ended is None or _CLIENT_LEFT not in (ended.reason or ""):
+                raise
+            return await self._submit(caller, body, template, seed + b"\0")  # The client is back.
+        if submission.sandbox and submission.sandbox.labels == sandbox.settings.labels:
+            self._waiters[name] = 0  # It has this request's token, so it is new.
+        return sandbox
+
+    async def _leave(self, sandbox: Sandbox) -> None:
+        if (count := self._waiters.pop(sandbox.id, 0)) > 1:
+            self._waiters[sandbox.id] = count - 1
+        elif count:
+            await kill_sandbox(sandbox, _CLIENT_LEFT)
 
     def _submission(self, name: str, body: NewSandbox, template: Template) -> api.Submission:
         rules = body.network or NetworkRules()

@@ -75,5 +75,7 @@ def as_e2b_error(error: Exception) -> E2bError:
     """Converts any exception. Unexpected ones become internal errors."""
     if isinstance(error, E2bError):
         return error
+    if isinstance(error.__cause__, E2bError):  # `TimeoutWatch` has ended a call to the node.
+        return error.__cause__
     response = error_response(error)
     return from_node(msgspec.json.decode(bytes(response.body), type=Error), response.status_code)

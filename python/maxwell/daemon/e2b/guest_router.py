@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import hmac
 import re
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from starlette.responses import Response
 
-from maxwell.api import models as api
 from maxwell.daemon.e2b import file_transfer, filesystem
 from maxwell.daemon.e2b.bodies import read_integer
 from maxwell.daemon.e2b.connect_rpc import STREAM_TYPE, Call, MessageStream, end_of_stream
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
 from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT, Interpreters
+from maxwell.daemon.e2b.pauses import TimeoutWatch, require_running
 from maxwell.daemon.e2b.port_proxy import PortProxy, await_port
 from maxwell.daemon.e2b.processes import ProcessService
 from maxwell.daemon.e2b.sandbox import ID_PATTERN, NotFound, exit_of, find_sandbox, list_sandboxes
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.types import ASGIApp
 
+    from maxwell.api import models as api
     from maxwell.daemon.e2b.node_calls import NodeCalls
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.e2b.settings import E2bSettings
@@ -61,6 +63,8 @@ class GuestRouter:
     def __init__(self, node: NodeCalls, settings: E2bSettings, clock: Clock) -> None:
         self._node, self._settings, self._clock = node, settings, clock
         self._interpreters = Interpreters()
+        self._timeouts = TimeoutWatch()
+        self._signers: dict[tuple[str, int], Sandbox] = {}
         processes, watches = ProcessService(), WatchService()
         self._unary = {_PROCESS + name: method for name, method in processes.unary.items()}
         self._streaming = {_PROCESS + name: method for name, method in processes.streaming.items()}
@@ -93,7 +97,13 @@ class GuestRouter:
 
     async def route_signed(self, request: Request) -> ASGIApp:
         """Serves a signed file URL, which does not name its sandbox unless its host does."""
-        sandbox = self._check_signature(request, await list_sandboxes(self._node))
+        signers: dict[tuple[str, int], Sandbox] = {}
+        for listed in await list_sandboxes(self._node):
+            key = listed.id, listed.record.started_unix_ms
+            with suppress(E2bError):  # It has just ended.
+                signers[key] = self._signers.get(key) or await self._find(listed.id)
+        self._signers = signers
+        sandbox = self._check_signature(request, list(signers.values()))
         return await self.route(request, sandbox.id, GUEST_PORT)
 
     async def open_port(self, headers: Headers) -> tuple[Sandbox, int]:
@@ -102,8 +112,8 @@ class GuestRouter:
             raise unsupported("WebSockets outside the ports of a sandbox")
         sandbox = await self._find(target[0])
         self._authorize(headers, sandbox, target[1])
-        await _require_running(sandbox)
-        return sandbox, target[1]
+        await require_running(sandbox)
+        return self._timeouts.guard(sandbox, may_resume=False), target[1]
 
     async def _find(self, sandbox_id: str) -> Sandbox:
         try:
@@ -140,11 +150,17 @@ class GuestRouter:
             raise E2bError(HTTPStatus.FORBIDDEN, "missing or invalid E2B-Traffic-Access-Token")
 
     async def _serve(self, request: Request, sandbox: Sandbox, port: int) -> ASGIApp:
-        target, call = (request.method, request.scope["path"]), Call(request, sandbox)
+        target = request.method, request.scope["path"]
         is_probe = port == GUEST_PORT and target == ("GET", "/health")
-        await _require_running(sandbox, may_resume=not is_probe)
+        await require_running(sandbox, may_resume=not is_probe)
+        if target[1] != f"{_FILESYSTEM}CreateWatcher":  # No client waits for that one's call.
+            # A stream without a time limit, such as a server's output, would prevent every pause.
+            is_finite = target[1] not in self._streaming or "connect-timeout-ms" in request.headers
+            sandbox = self._timeouts.guard(sandbox, may_resume=is_finite)
+        call = Call(request, sandbox)
         if port == INTERPRETER_PORT:
-            return PortProxy(sandbox, port, await self._interpreters.connect(sandbox))
+            connection = await self._interpreters.connect(sandbox)
+            return PortProxy(sandbox, port, connection, runs_code=target[1] == "/execute")
         if port != GUEST_PORT:
             return PortProxy(sandbox, port, await await_port(sandbox, port))
         if "proto" in request.headers.get("content-type", "") and target[1] != "/files":
@@ -183,15 +199,3 @@ def _ended_error(sandbox_id: str, job: api.Process | None) -> E2bError:
         return E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message)
     reason = f"{job.reason}; the sandbox was killed or reached its end of life"
     return E2bError(HTTPStatus.BAD_GATEWAY, NotFound(sandbox_id, reason).message)
-
-
-async def _require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:
-    if not sandbox.is_paused:
-        return
-    if may_resume and sandbox.record.auto_resume:
-        query = {"as_holder": int(bool(sandbox.grant_id))}
-        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume", query=query)
-        return
-    error = NotFound(sandbox.id, "it is paused; `connect` resumes it")
-    error.status = HTTPStatus.BAD_GATEWAY
-    raise error

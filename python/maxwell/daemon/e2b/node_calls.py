@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from copy import copy
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 from urllib.parse import urlencode
@@ -15,7 +16,7 @@ from maxwell.daemon.http.internal_request import InternalRequest
 from maxwell.daemon.http.responses import encode
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from starlette.types import ASGIApp
 
@@ -28,6 +29,12 @@ class NodeCalls:
     def __init__(self, app: ASGIApp, grant: str = "") -> None:
         self._app = app
         self.grant: Final = grant
+
+    def through(self, middleware: Callable[[ASGIApp], ASGIApp]) -> NodeCalls:
+        """Returns a client whose requests pass through `middleware`."""
+        client = copy(self)
+        client._app = middleware(self._app)
+        return client
 
     def begin(
         self, method: str, path: str, query: Mapping[str, object] | None = None

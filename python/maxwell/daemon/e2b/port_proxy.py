@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import h11
 
-from maxwell.daemon.e2b.errors import E2bError
+from maxwell.daemon.e2b.errors import E2bError, as_e2b_error
 from maxwell.daemon.e2b.node_calls import successful
+from maxwell.daemon.http.responses import encode
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -70,9 +72,15 @@ def forwarded_headers(
 
 
 class PortProxy:
-    """An ASGI application that serves one request from an open `connection`, and closes it."""
+    """An ASGI application that serves one request from an open `connection`, and closes it.
 
-    def __init__(self, sandbox: Sandbox, port: int, connection: InternalRequest) -> None:
+    The response of a `run_code` call (`runs_code`) ends with an error event if it is interrupted.
+    """
+
+    def __init__(
+        self, sandbox: Sandbox, port: int, connection: InternalRequest, *, runs_code: bool = False
+    ) -> None:
+        self._runs_code, self._is_at_line_start = runs_code, True
         self._sandbox, self._port, self._connection = sandbox, port, connection
         self._http = h11.Connection(h11.CLIENT, _HEAD_BYTES_MAX)
 
@@ -85,6 +93,13 @@ class PortProxy:
             except h11.RemoteProtocolError as error:
                 message = f"port {self._port} of the sandbox sent no valid HTTP response: {error}"
                 raise E2bError(HTTPStatus.BAD_GATEWAY, message[:300]) from None
+            except NodeError as error:
+                has_started = self._http.their_state is h11.SEND_BODY
+                if not (self._runs_code and has_started and self._is_at_line_start):
+                    raise
+                text = as_e2b_error(error).message
+                event = {"type": "error", "name": "Interrupted", "value": text, "traceback": text}
+                await send({"type": "http.response.body", "body": encode(event) + b"\n"})
             finally:
                 upload.cancel()
 
@@ -125,6 +140,7 @@ class PortProxy:
                 await send({"type": "http.response.start", "status": status, "headers": headers})
             elif isinstance(event, h11.Data):
                 body = bytes(event.data)
+                self._is_at_line_start = body.endswith(b"\n")
                 await send({"type": "http.response.body", "body": body, "more_body": True})
             elif not isinstance(event, h11.InformationalResponse):
                 raise h11.RemoteProtocolError("the connection was closed")

@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.api import models as api
 from maxwell.api.missing_nodes import MISSING_NODES_HEADER, describe_missing
+from maxwell.api.sandbox_label import HIDDEN_TOKEN, LABEL
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.node_calls import successful
 from maxwell.errors import MaxwellError
@@ -23,7 +24,6 @@ from maxwell.grants.job_names import qualified_name, unqualified_name
 if TYPE_CHECKING:
     from maxwell.daemon.e2b.node_calls import NodeCalls
 
-LABEL: Final = "e2b"
 ID_PATTERN: Final = r"[a-z2-7]{24}(?:[0-9a-f]{16})?"
 """The job's name: a random part, followed by the ID of a tenant's grant."""
 _RANDOM_LENGTH: Final = 24
@@ -104,7 +104,7 @@ async def find_sandbox(node: NodeCalls, sandbox_id: str) -> Sandbox:
                 raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message)
             raise NotFound(sandbox_id)
         job = msgspec.json.decode(await (await successful(request)).read_all(), type=api.Process)
-    if (sandbox := sandbox_of(node, job)) is None:
+    if (sandbox := sandbox_of(node, job)) is None or sandbox.record.token == HIDDEN_TOKEN:
         raise NotFound(sandbox_id, job.reason or "")
     return sandbox
 
@@ -118,7 +118,7 @@ async def exit_of(node: NodeCalls, sandbox_id: str) -> api.Process | None:
 
 
 async def list_sandboxes(node: NodeCalls) -> list[Sandbox]:
-    """Returns the sandboxes that `node`'s client can see, on the nodes that are up."""
+    """Returns the sandboxes that `node`'s client can see on live nodes, without their tokens."""
     jobs = await node.ask(list[api.Process], "GET", "/processes")
     return [sandbox for job in jobs if (sandbox := sandbox_of(node, job)) is not None]
 

@@ -13,5 +13,6 @@ class E2bSettings(msgspec.Struct, frozen=True, kw_only=True):
     cores_max: int = 1
     allows_tenant_ports: bool = False
     allows_tenant_builds: bool = False
+    is_quiet: bool = False
     tenant_disk_bytes: int = 0
     """The limit on one grant's templates, snapshots and cached steps."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import uuid
+from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -15,13 +16,16 @@ from maxwell.daemon.e2b.bodies import read_json
 from maxwell.daemon.e2b.builder import store_image
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.guest_layers import receive_layer, temporary_directory
+from maxwell.daemon.e2b.pauses import TimeoutWatch
 from maxwell.daemon.e2b.sandbox import find_sandbox
 from maxwell.daemon.e2b.template_control import name_of, paged
 from maxwell.daemon.e2b.template_names import DEFAULT_TAG, TemplateName, checked_tags, translate_tag
 from maxwell.daemon.e2b.template_store import DEFAULT_USER, in_background
 from maxwell.daemon.e2b.work_slots import WorkSlots
 from maxwell.daemon.http.responses import json_response
+from maxwell.errors import MaxwellError
 from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
+from maxwell.vm.images.staging import no_progress
 from maxwell.vm.images.store import find_for_tenant, resolve_image
 from maxwell.vm.images.template_images import held, tags_of
 
@@ -36,6 +40,8 @@ if TYPE_CHECKING:
     from maxwell.vm.images.store import Image
 
 TRANSFER_S_MAX: Final = 1_800
+BOOT_WAIT_S: Final = 30
+"""SDKs give up after a minute, and would lose the snapshot's ID. A longer boot continues."""
 
 
 class _NewSnapshot(msgspec.Struct, frozen=True):
@@ -52,6 +58,7 @@ class SnapshotControl:
 
     def __init__(self, templates: TemplateStore) -> None:
         self._templates, self._slots = templates, WorkSlots()
+        self._timeouts = TimeoutWatch()
         self.routes: Final[list[ControlRoute]] = [
             ("POST", "/sandboxes/{id}/snapshots", self._create),
             ("GET", "/snapshots", self._list),
@@ -68,6 +75,7 @@ class SnapshotControl:
         sandbox = await find_sandbox(caller.node, request.path_params["id"])
         if sandbox.is_paused:
             raise E2bError(HTTPStatus.CONFLICT, f"sandbox {sandbox.id} is paused; resume it first")
+        sandbox = self._timeouts.guard(sandbox)
         images = self._templates.images_of(caller.grant_id)
         names = [name.image_name(tag), name.image_name(str(uuid.uuid4()))]
         async with self._slots.take(caller.grant_id), temporary_directory() as directory:
@@ -81,8 +89,12 @@ class SnapshotControl:
                 except TimeoutError:
                     raise invalid(f"the snapshot took over {TRANSFER_S_MAX} s") from None
                 metadata = _metadata(name, sandbox, base)
-                await store_image(caller, images, base, [layer], metadata, names)
+                await store_image(caller, images, base, [layer], metadata, names, self._boot)
         return json_response(_describe(name, tag), HTTPStatus.CREATED)
+
+    async def _boot(self, image: Image) -> None:
+        with suppress(TimeoutError, MaxwellError):  # The files are worth keeping in any case.
+            await asyncio.wait_for(self._templates.boot(image, no_progress), BOOT_WAIT_S)
 
     async def _list(self, request: Request, caller: Caller) -> Response:
         query = request.query_params

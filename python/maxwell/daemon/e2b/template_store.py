@@ -7,10 +7,12 @@ import re
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 
 from maxwell.daemon.e2b.errors import E2bError
+from maxwell.daemon.e2b.preparation import PreparationLog, prepare_boot
 from maxwell.daemon.e2b.template_names import DEFAULT_TAG, TemplateName
 from maxwell.errors import MaxwellError
 from maxwell.vm.images.image_file import ImageConfig, TemplateInfo
@@ -62,14 +64,19 @@ class TemplateStore:
         self._settings = settings
         self._builds: dict[str, asyncio.Task[Image]] = {}
         self._importing = asyncio.Lock()
+        self._log = PreparationLog(is_quiet=settings.is_quiet)
 
     async def prepare(self) -> None:
-        """Builds the built-in images that are missing, ahead of the first request."""
+        """Builds and boots the built-in templates that need it, ahead of the first request."""
         with suppress(MaxwellError):
             await in_background(remove_names, ())
         for name in ("default", INTERPRETER):
             with suppress(MaxwellError):  # A request tries again, and reports the error.
                 await self._built_in(name)
+
+    async def boot(self, image: Image, log: Callable[[str], None]) -> None:
+        """Makes a template's first sandbox start as fast as later ones; raises `MaxwellError`."""
+        await in_background(prepare_boot, image, self._settings.cores_max, log)
 
     def images_of(self, grant_id: str) -> TemplateImages:
         return TemplateImages(grant_id, self._settings.tenant_disk_bytes)
@@ -81,6 +88,8 @@ class TemplateStore:
                 image = await self.find_image(text, grant_id)
         except TimeoutError:
             message = f"the image {text} is being built on first use, which takes a few minutes"
+            if step := self._log.steps.get(_title(built_in_name(text))):
+                message += f" ({step})"
             raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
         config, info = image.config or ImageConfig(), image.template or TemplateInfo(name="")
         # A build may move a template's name at any time.
@@ -161,8 +170,23 @@ class TemplateStore:
 
     def _built_in(self, name: str) -> asyncio.Task[Image]:
         if (build := self._builds.get(name)) is None or build.done():
-            build = self._builds[name] = asyncio.create_task(in_background(resolve_image, name))
+            build = self._builds[name] = asyncio.create_task(self._prepare_built_in(name))
         return build
+
+    async def _prepare_built_in(self, name: str) -> Image:
+        log = partial(self._log.step, _title(name))
+        try:
+            image = await in_background(resolve_image, name, log)
+            await self.boot(image, log)
+        except MaxwellError as error:
+            self._log.finish(_title(name), error.message)
+            raise
+        self._log.finish(_title(name))
+        return image
+
+
+def _title(image_name: str) -> str:
+    return BASE if image_name == "default" else image_name
 
 
 def lookup(text: str, grant_id: str) -> Image | None:

@@ -183,7 +183,7 @@ class Handlers:
         return json_response(result.processes)
 
     async def process(self, request: Request) -> Response:
-        return await self._process_response(messages.GetProcess(_name(request)))
+        return await self._process_response(messages.GetProcess(_name(request), with_token=True))
 
     async def wait(self, request: Request) -> Response:
         """Responds with a process's final status once it has exited."""

@@ -212,8 +212,9 @@ class LedgerExporter:
 
 
 def _public(status: Process) -> Process:
-    """Omits the arguments, because those of pinned work must stay on its node."""
+    """Omits the arguments and labels, because those of pinned work must stay on its node."""
     account, program = replica_name(status.account), status.what.partition(" ")[0]
+    status = replace(status, sandbox=msgspec.UNSET)
     return replace(
         status, account=account, what=program, quoted="", node=msgspec.UNSET, call_wait=None
     )

@@ -20,6 +20,7 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
     from maxwell.daemon.rpc import messages
     from maxwell.daemon.storage.state import PersistentState
@@ -45,6 +46,7 @@ class Sandboxes:
         self._clock = engine.clock.source
         self._expires_s: dict[ProcessEntry, float] = {}
         self._next_s = math.inf
+        self._resuming: list[ProcessEntry] = []
 
     def with_model_access(self, process: ProcessConfig) -> ProcessConfig:
         """Lets the operator's sandbox use the node's providers if its account has a daily limit.
@@ -81,6 +83,20 @@ class Sandboxes:
         entry.config = replace(entry.config, sandbox=sandbox)
         self.restart_timeout(entry)
 
+    def with_token(self, status: Process) -> Process:
+        """Restores the access token that `process_status` hides."""
+        entry = self._engine.processes.by_name.get(status.name)
+        if not (status.sandbox and entry and entry.config.sandbox):
+            return status
+        return replace(status, sandbox=replace(status.sandbox, labels=entry.config.sandbox.labels))
+
+    def on_resume(self, entry: ProcessEntry) -> None:
+        """Restarts the timeout, and does so again once the sandbox runs."""
+        if (sandbox := entry.config.sandbox) is not None:
+            entry.config = replace(entry.config, sandbox=replace(sandbox, is_timed_out=False))
+            self.restart_timeout(entry)
+            self._resuming.append(entry)
+
     def restart_timeout(self, entry: ProcessEntry) -> None:
         if (sandbox := entry.config.sandbox) is not None:
             expires_s = self._clock.wall_s() + sandbox.timeout_ns / NS_PER_S
@@ -92,6 +108,10 @@ class Sandboxes:
         self._expires_s.pop(entry, None)
 
     def poll(self) -> None:
+        for entry in [e for e in self._resuming if not self._engine.pauses.is_resuming(e)]:
+            self._resuming.remove(entry)
+            if entry.exit_status is None:
+                self.restart_timeout(entry)
         if not self._expires_s or (now_s := self._clock.wall_s()) < self._next_s:
             return
         for entry in [entry for entry, at_s in self._expires_s.items() if at_s <= now_s]:
@@ -105,9 +125,12 @@ class Sandboxes:
 
     def _expire(self, entry: ProcessEntry) -> None:
         assert entry.config.sandbox is not None
-        if entry.exit_status is not None:
+        if entry.exit_status is not None or entry in self._resuming:
             return
         if entry.is_paused_by_user or entry.config.sandbox.on_timeout == "pause":
+            if not entry.is_paused_by_user:
+                sandbox = replace(entry.config.sandbox, is_timed_out=True)
+                entry.config = replace(entry.config, sandbox=sandbox)
             # A pause that is in progress may still fail.
             self._engine.pauses.request(entry, "pause", partial(self._on_pause, entry), "holder")
         else:

@@ -16,6 +16,7 @@ from maxwell.api.abridged_text import (
     abridge_arguments,
 )
 from maxwell.api.models import Process, PublishedPort, Sandbox
+from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
@@ -62,6 +63,11 @@ def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
     """Returns the `what` and `quoted` of a status."""
     if config.is_key:
         return "(model key)", "(model key)"
+    if config.sandbox and LABEL in config.sandbox.labels and config.command[1:] == ("idle",):
+        text = describe_sandbox(
+            config.sandbox.labels[LABEL], _sandbox_status(config, config.sandbox).owner
+        )
+        return abridge(text, bytes_max), abridge(shlex.join(config.command), bytes_max)
     if config.index:
         bytes_max = min(bytes_max, BRIEF_BYTES_MAX)
     argv = config.command or (display_name(config.module), *config.args)
@@ -130,6 +136,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         status = replace(status, ports=tuple(PublishedPort(*one) for one in entry.ports.items()))
     if config.sandbox and not (entry.exit_status or entry.kill_status or entry.is_stopping):
         status = replace(status, sandbox=_sandbox_status(config, config.sandbox))
+        status = without_token(status)
     if (vm := entry.vm) is not None:
         status = replace(status, image=vm.image, vm_backend=vm.backend)
         if entry.exit_status is None:
@@ -152,6 +159,8 @@ def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
         labels=sandbox.labels,
         expires_unix_ms=int(sandbox.expires_s * 1_000),
         on_timeout=sandbox.on_timeout,
+        timeout_ms=sandbox.timeout_ns // 1_000_000,
+        is_timed_out=sandbox.is_timed_out,
         cores=config.cores,
         memory_max_bytes=config.memory_max_bytes,
         disk_max_bytes=config.disk_max_bytes,
@@ -250,8 +259,11 @@ def _active_text(entry: ProcessEntry) -> str:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
     elif entry.awaits_resume:
+        author = "`maxwell pause`"
+        if sandbox := entry.config.sandbox:
+            author = "Its timeout" if sandbox.is_timed_out else f"Its client or {author}"
         lines += [
-            f"`maxwell pause` has paused it. To continue, run `maxwell resume {process.name}`.",
+            f"{author} has paused it. To continue, run `maxwell resume {process.name}`.",
             rent,
         ]
         if entry.calls is not None and (notice := entry.calls.hold.notice):

@@ -87,6 +87,9 @@ class UserPauses(Subsystem):
         queue.requests.append(_Request(action, on_done, role))
         self._advance(entry, queue)
 
+    def is_resuming(self, entry: ProcessEntry) -> bool:
+        return entry in self._queues and not entry.is_paused_by_user
+
     def poll(self) -> None:
         for entry, queue in list(self._queues.items()):
             self._advance(entry, queue)
