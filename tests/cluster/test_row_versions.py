@@ -74,6 +74,11 @@ def test_job_with_named_servers_is_not_placed_on_a_version_6_node() -> None:
     assert reconciler.pick_node(job(env={"MAXWELL_GATEWAY_SERVERS": "lab"})) == ""
 
 
+def test_older_nodes_skip_jobs_with_wildcard_hosts() -> None:
+    assert row_versions.with_required_schema(job(allow_hosts=["a.test"])).schema == 2
+    assert row_versions.with_required_schema(job(allow_hosts=["*.a.test"])).schema == 7
+
+
 @pytest.mark.parametrize("option", [{"on_loop": "refuse"}, {"conversation_spend_max": "1 USD"}])
 def test_older_nodes_skip_jobs_that_limit_conversations(option: dict[str, str]) -> None:
     assert 6 < row_versions.with_required_schema(job(**option)).schema <= SCHEMA_VERSION

@@ -32,17 +32,19 @@ class SandboxJob(Job):
 @also_in_vm("fleet")
 def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     skip_without_sandbox()
-    with package_index() as host:
+    with package_index() as host, package_index() as private:
         fetch = f"import urllib.request as r; r.urlopen('http://{host}')"
+        fetch += f"\ntry: r.urlopen('http://{private}')\nexcept OSError: pass\npass"
         job = SandboxJob(
             [one_cent_call()],
             script=f"import os; os.mkdir(os.path.expanduser('~/.cache')); {fetch}",
-            allow_hosts=(host,),
+            allow_hosts=(host, f"*:{private.split(':')[1]}"),
             spend_max="1USD",
         )
         result = mode.run(job).verify("finished")
     assert result.run.invoice.total_microusd == 10_000
     assert "allowed hosts" in result.summary
+    assert f"private address; add --allow-host {private}" in result.summary
 
 
 @also_in_vm()

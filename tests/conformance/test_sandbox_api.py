@@ -241,10 +241,12 @@ def test_network_is_closed_apart_from_the_operators_hosts(node, options, box, al
     box.commands.run(fetch, **PATIENT)
     with refused("example.org.*--tenant-host"):
         Sandbox.create(network={"allow_out": ["example.org"]}, **options)
-    with refused("changing the hosts"):
-        box.update_network({"allow_internet_access": False})
-    with refused("does not support internet access"):
-        box.update_network({"allow_internet_access": True})
+    box.update_network({"allow_internet_access": False})
+    with pytest.raises(CommandExitException):
+        box.commands.run(fetch, **PATIENT)
+    assert f"refused to connect to {allowed_host}" in job_of(node, box).warnings[-1]
+    box.update_network({"allow_internet_access": True})
+    box.commands.run(fetch, **PATIENT)
     rules = {"deny_out": ["0.0.0.0/0"], "allow_public_traffic": False}
     with Sandbox.create(
         timeout=3_600, allow_internet_access=True, network=rules, **options

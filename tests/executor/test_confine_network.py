@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import socket
 import socketserver
 import ssl
 import subprocess
 import sys
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -19,10 +18,10 @@ import pytest
 import maxwell
 from executor.sandbox import Workspace, skip_without_sandbox
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.http_proxy import HEAD_BYTES_MAX, HttpProxy, parse_request
+from maxwell.executor.confine.http_proxy import HEAD_BYTES_MAX, parse_request
 from maxwell.executor.confine.network import NetworkPolicy
 from maxwell.outbound.errors import OutboundError
-from maxwell.util.host_port import Endpoint, parse_allowlist, parse_endpoint
+from maxwell.util.host_port import parse_allowlist, parse_endpoint
 from support.package_index import PROXIED_HOST, package_index
 
 CLIENT = """
@@ -66,7 +65,8 @@ def test_only_allowed_hosts_are_reachable(tmp_path: Path) -> None:
         "True",
         "HTTP/1.1 400",
     ], result.stderr
-    assert not result.report.warnings
+    (warning,) = result.report.warnings
+    assert warning.endswith(f"add --allow-host {denied}")
 
 
 def tls_context(directory: Path) -> ssl.SSLContext:
@@ -113,23 +113,21 @@ def test_package_is_installed(tool: str, scheme: str, tmp_path: Path) -> None:
     assert f"no network except model calls and {host}" in result.stderr
 
 
-def test_private_address_must_be_listed(monkeypatch: pytest.MonkeyPatch) -> None:
-    lookups = []
-
-    def resolver(host: str, port: int, **_: object) -> list[tuple]:
-        lookups.append(host)
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (PROXIED_HOST, port))]
-
-    monkeypatch.setattr(socket, "getaddrinfo", resolver)
-    name, address = Endpoint("index.test", 443), Endpoint(PROXIED_HOST, 443)
-    with pytest.raises(OutboundError, match="blocked by the sandbox"):
-        HttpProxy([address], []).addresses(name)
-    assert not lookups
-    with pytest.raises(OutboundError, match=f"private address; add --allow-host {address}"):
-        HttpProxy([name], []).addresses(name)
-    assert HttpProxy([name, address], []).addresses(name) == [PROXIED_HOST]
-    with pytest.raises(OutboundError, match="is a model provider"):
-        HttpProxy([name, address], [Endpoint("models.test", 443)]).addresses(name)
+def test_refused_hosts_are_listed_up_to_a_limit(tmp_path: Path) -> None:
+    skip_without_sandbox()
+    script = (
+        "import contextlib, sys, urllib.request\n"
+        "for host in sys.argv[1:]:\n"
+        "    with contextlib.suppress(OSError): urllib.request.urlopen(f'http://{host}')"
+    )
+    with ExitStack() as stack:
+        hosts = [stack.enter_context(package_index()) for _ in range(13)]
+        command = [sys.executable, "-c", script, *hosts]
+        result = maxwell.run(command, confine=True, allow_hosts=["*"], cwd=tmp_path)
+    assert [text.split()[4] for text in result.report.warnings] == [
+        *(f"{host}:" for host in hosts[:10]),
+        "further",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -148,7 +146,7 @@ def test_policy_rejects_model_providers(host: str, environ: dict[str, str]) -> N
 
 @pytest.mark.parametrize(
     "entry",
-    ["", "*.a.test", "https://a.test", "a:0", "a:65536", "127.1", "0x7f000001", "a..b", "a\n"],
+    ["", "*a.test", "https://a.test", "a:0", "a:65536", "127.1", "0x7f000001", "a..b", "a\n"],
 )
 def test_invalid_entry_is_rejected(entry: str) -> None:
     with pytest.raises(ValueError, match="expected"):

@@ -37,6 +37,14 @@ DIRECTORY_BYTES_MAX: Final = 256 << 20
 """The size limit of an uploaded working directory, which the guest keeps in memory."""
 
 
+class Network(msgspec.Struct, kw_only=True, frozen=True, forbid_unknown_fields=True):
+    """Narrows a sandbox's `allow_hosts` by names, wildcards, addresses and CIDR ranges."""
+
+    allow_out: tuple[str, ...] = ()
+    """Exceptions to `deny_out`."""
+    deny_out: tuple[str, ...] = ()
+
+
 class NewSandbox(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """Makes a VM a sandbox: it gets no directory or variable of the host, and stays on its node."""
 
@@ -45,7 +53,8 @@ class NewSandbox(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     labels: dict[str, str] = {}
     """Text for the client's own use, which the job's status repeats."""
     wants_internet: bool = False
-    """Whether the client asked for open network access. The job gets a warning instead."""
+    """Whether the client asked for open network access. Without the host `*`, it is warned."""
+    network: Network = Network()
 
 
 class Timeout(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -70,6 +79,7 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     """The length of its last timeout, which restarts when a pause ends."""
     is_timed_out: bool = False
     """Whether its timeout has paused it."""
+    network: Network = Network()
     owner: str = ""
     """The name of the job that it belongs to, if any."""
 

@@ -312,8 +312,8 @@ JOB_OPTIONS: Final = (
         "allow_hosts", schema=2, read=read_allow_hosts, workload="command",
         requires=("confine", True), is_grantable=True,
         flag=Flag("--allow-host", "NAME[:PORT]", ISOLATION, "run submit race",
-            "Allow a confined command to connect to this host through an HTTP proxy. The default "
-            "ports are 80 and 443.", repeats=True),
+            "Allow a confined command to connect to this host, '*.DOMAIN' or all public hosts "
+            "('*') through an HTTP proxy. The default ports are 80 and 443.", repeats=True),
     ),
     JobOption(
         "publish", schema=5, read=_ports, workload="command", requires=("confine", True),

@@ -29,6 +29,6 @@ def read_allow_hosts(table: Table, key: str) -> tuple[str, ...]:
                 key,
                 f"{key}: invalid host {entry[:80]!r}: {error}",
                 code="MX1006",
-                hint="use a value such as pypi.org, 10.0.0.5:8080 or localhost:5432",
+                hint="use a value such as pypi.org, '*.org', 10.0.0.5:8080 or localhost:5432",
             )
     return entries

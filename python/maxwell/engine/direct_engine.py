@@ -109,7 +109,7 @@ class DirectEngine(Engine):
         self.drivers = {self.driver.name: self.driver}
         self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
         self.gpus = self._assign_gpus(stack, is_cancelled) if spec.gpus else None
-        self._listeners = self._publish_ports(stack) if spec.publish else None
+        self._listeners = self._open_listeners(stack) if spec.publish or spec.allow_hosts else None
         self.direct.place(self.entry)
         self.energy = NodeEnergy(
             self.model,
@@ -160,7 +160,7 @@ class DirectEngine(Engine):
 
         return GpuBilling(self, self.gpus.monitor, self.direct.withdraw)
 
-    def _publish_ports(self, stack: ExitStack) -> JobListeners:
+    def _open_listeners(self, stack: ExitStack) -> JobListeners:
         from maxwell.engine.subsystems.listeners import JobListeners
 
         listeners = JobListeners(self)

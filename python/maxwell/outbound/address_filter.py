@@ -52,18 +52,20 @@ def is_same_host(first: str, second: str) -> bool:
     return first == second or (_is_host_address(first) and _is_host_address(second))
 
 
+def destination(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """Parses an address, and unwraps the IPv4 address in a mapped, 6to4 or NAT64 one."""
+    address = ipaddress.ip_address(text.partition("%")[0])
+    if isinstance(address, ipaddress.IPv4Address):
+        return address
+    if address in _NAT64:
+        return ipaddress.IPv4Address(int(address) & 0xFFFF_FFFF)
+    return address.ipv4_mapped or address.sixtofour or address
+
+
 def is_local(text: str) -> bool:
     """Returns whether an IP address is private, reserved or belongs to this machine."""
-    address = ipaddress.ip_address(text.partition("%")[0])
-    if isinstance(address, ipaddress.IPv6Address):
-        if any(address in network for network in _LOCAL_V6):
-            return True
-        inner = address.ipv4_mapped or address.sixtofour
-        if inner is None and address in _NAT64:
-            inner = ipaddress.IPv4Address(int(address) & 0xFFFF_FFFF)
-        if inner is not None:
-            return is_local(str(inner))
-    elif any(address in network for network in _LOCAL_V4):
+    address = destination(text)
+    if any(address in network for network in (*_LOCAL_V4, *_LOCAL_V6)):
         return True
     return not address.is_global or address.is_multicast or _is_host_address(str(address))
 

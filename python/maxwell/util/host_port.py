@@ -16,6 +16,14 @@ _UNPRIVILEGED_PORT_MIN: Final = 1_024
 _AUTHORITY: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]{1,254}))(?::(\d{1,5}))?", re.ASCII)
 # The last label starts with a letter, because resolvers read `127.1` and `0x7f000001` as addresses.
 _HOSTNAME: Final = re.compile(r"(?:\w[\w-]{0,62}\.)*[a-z][\w-]{0,62}")
+PROVIDER_DOMAINS: Final = re.compile(
+    r"(.+\.)?(api\.openai\.com|api\.x\.ai|api\.together\.ai|openrouter\.ai|codestral\.mistral\.ai"
+    r"|(openai|cognitiveservices|(services|models|inference)\.ai)\.azure\.(com|us|cn)"
+    r"|api\.cognitive\.microsoft\.(com|us)"
+    r"|bedrock(-agent)?-(runtime|mantle)(-fips)?\..+\.(amazonaws\.com(\.cn)?|api\.aws)"
+    r"|([\w-]+-)?(aiplatform|generativelanguage)\.(.+\.)?googleapis\.com|vertexai\.goog)"
+)
+"""The regional and per-customer names of model providers, which no wildcard includes."""
 
 
 class Endpoint(NamedTuple):
@@ -36,7 +44,7 @@ def parse_endpoint(text: str, default_port: int) -> Endpoint:
     """
     match = _AUTHORITY.fullmatch(text)
     if match is None:
-        raise ValueError("expected HOST or HOST:PORT, without a scheme, path or wildcard")
+        raise ValueError("expected HOST or HOST:PORT, without a scheme or path")
     port = default_port if match[3] is None else int(match[3])
     if not 0 < port < 1 << 16:
         raise ValueError("expected a port from 1 to 65535")
@@ -52,13 +60,21 @@ def parse_endpoint(text: str, default_port: int) -> Endpoint:
     return Endpoint(str(address), port)
 
 
+def parse_entry(text: str, default_port: int) -> Endpoint:
+    """Like `parse_endpoint`, but the host may also be `*.DOMAIN`, or `*` for all public hosts."""
+    if text.partition(":")[0] != "*" and not re.match(r"\*\.\w", text):
+        return parse_endpoint(text, default_port)
+    host, port = parse_endpoint(f"x{text[1:]}", default_port)
+    return Endpoint(f"*{host[1:]}", port)
+
+
 def parse_allowlist(entries: Iterable[str]) -> list[Endpoint]:
     """Returns the allowed endpoints. An entry without a port allows ports 80 and 443.
 
     Raises:
         ValueError: an entry is invalid.
     """
-    endpoints = [parse_endpoint(entry, port) for entry in entries for port in _DEFAULT_PORTS]
+    endpoints = [parse_entry(entry, port) for entry in entries for port in _DEFAULT_PORTS]
     for host, port in endpoints:
         if host in SANDBOX_LOOPBACK and port < _UNPRIVILEGED_PORT_MIN:
             # The port is forwarded into the sandbox, which cannot bind a privileged port.
@@ -77,15 +93,15 @@ def covers(entry: Endpoint, other: Endpoint) -> bool:
     A wildcard covers neither an address nor `localhost`, because listing those opens private hosts.
     """
     is_name = other.host != "localhost" and _HOSTNAME.fullmatch(other.host.removeprefix("*."))
-    return entry == other or (
-        entry.port == other.port and bool(is_name) and matches_host(entry.host, other.host)
-    )
+    if not is_name or PROVIDER_DOMAINS.fullmatch(other.host):
+        return entry == other
+    return entry.port == other.port and matches_host(entry.host, other.host)
 
 
 def narrow_allowlist(wanted: Iterable[str], permitted: Iterable[str]) -> tuple[str, ...]:
     """Returns the intersection of two allowlists. Fully permitted entries keep their spelling.
 
-    >>> narrow_allowlist(["pypi.org", "a.test", "10.0.0.5"], ["pypi.org", "a.test:443"])
+    >>> narrow_allowlist(["pypi.org", "a.test", "10.0.0.5"], ["*.org", "*:443"])
     ('pypi.org', 'a.test:443')
     """
     limits = parse_allowlist(permitted)

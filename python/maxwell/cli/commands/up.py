@@ -125,7 +125,7 @@ if TYPE_CHECKING:
     multiple=True,
     metavar="NAME[:PORT]",
     help="Let remote grant holders pass this host to --allow-host, and sandboxes connect to "
-    "it.  [default: none]",
+    "it. Accepts '*.DOMAIN', and '*' for all public hosts.  [default: none]",
 )
 @click.option(
     "--tenant-ports-max",

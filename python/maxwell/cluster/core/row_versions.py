@@ -37,6 +37,7 @@ _V1_SUBMISSION_FIELDS: Final = frozenset({
 })  # fmt: skip
 _REFUSE_SCHEMA: Final = 7
 _NAMED_SERVERS_SCHEMA: Final = 7
+_WILDCARDS_SCHEMA: Final = 7
 CARRIED_PATHS_SCHEMA: Final = 7
 _V1_RESTARTS: Final = ("never", "lost", "always")
 
@@ -65,6 +66,7 @@ def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
     versions += [_REFUSE_SCHEMA] if process.get("on_loop") == "refuse" else []
     # An older node would give the job a named server's key, and not count its calls.
     versions += [_NAMED_SERVERS_SCHEMA] if SERVERS_VARIABLE in (process.get("env") or ()) else []
+    versions += [_WILDCARDS_SCHEMA] if "*" in str(process.get("allow_hosts")) else []
     versions += [CARRIED_PATHS_SCHEMA] if "carried" in submission else []
     versions += [row.schema] if row.encrypted_env else []
     is_v1 = (

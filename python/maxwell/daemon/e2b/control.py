@@ -17,9 +17,10 @@ from maxwell.daemon.e2b.bodies import read_integer, read_json, timestamp
 from maxwell.daemon.e2b.creation import TIMEOUT_S, NewSandbox, Seconds, kill_sandbox
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.metrics import sample_metrics
-from maxwell.daemon.e2b.network import ALL_TRAFFIC, NetworkRules, allowed_hosts
+from maxwell.daemon.e2b.network import NetworkRules, read_rules
 from maxwell.daemon.e2b.sandbox import find_sandbox, list_sandboxes
 from maxwell.daemon.http.responses import json_response
+from maxwell.outbound.egress_rules import ALL_TRAFFIC
 from maxwell.util.ip_classification import parse_ip
 
 if TYPE_CHECKING:
@@ -135,13 +136,17 @@ class SandboxControl:
     async def _describe(self, request: Request, caller: Caller) -> Response:
         sandbox = await _find(request, caller)
         record, settings = sandbox.record, sandbox.settings
+        allowed, denied = settings.network.allow_out, settings.network.deny_out
+        is_open = "*" in settings.allow_hosts and {ALL_TRAFFIC, "*"}.isdisjoint(denied)
+        if not (denied or is_open):
+            allowed, denied = [re.sub(r":\d+$", "", h) for h in settings.allow_hosts], [ALL_TRAFFIC]
         network = {
-            "allowOut": [re.sub(r":\d+$", "", host) for host in settings.allow_hosts],
-            "denyOut": [ALL_TRAFFIC],
+            "allowOut": allowed,
+            "denyOut": denied,
             "allowPublicTraffic": not record.is_private,
         }
         details = {
-            "allowInternetAccess": False,
+            "allowInternetAccess": is_open,
             "network": network
             | ({"maskRequestHost": record.request_host} if record.request_host else {}),
             "lifecycle": {"autoResume": record.auto_resume, "onTimeout": settings.on_timeout},
@@ -164,10 +169,10 @@ class SandboxControl:
     async def _update_network(self, request: Request, caller: Caller) -> Response:
         rules = await read_json(request, NetworkRules)
         sandbox = await _find(request, caller)
-        if rules.allow_internet_access:
+        if rules.allow_internet_access and not sandbox.settings.allow_hosts:
             raise unsupported("internet access", "see `maxwell up --tenant-host`")
-        if {*allowed_hosts(rules, self._settings.hosts)} != {*sandbox.settings.allow_hosts}:
-            raise unsupported("changing the hosts of a running sandbox", "set them at its creation")
+        body = read_rules(rules, sandbox.settings.allow_hosts)
+        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/network", body)
         return Response(status_code=HTTPStatus.NO_CONTENT)
 
     async def _set_timeout(self, request: Request, caller: Caller) -> Response:

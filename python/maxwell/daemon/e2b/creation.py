@@ -17,7 +17,7 @@ from maxwell.api.exec_models import ExecRequest
 from maxwell.api.sandbox_label import LABEL
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.guest_commands import AGENT, guest_path, run_command, start_command
-from maxwell.daemon.e2b.network import NetworkRules, allowed_hosts
+from maxwell.daemon.e2b.network import NetworkRules, read_rules
 from maxwell.daemon.e2b.sandbox import NotFound, Record, exit_of, find_sandbox, new_id
 from maxwell.daemon.e2b.template_store import BASE, DEFAULT_USER
 from maxwell.daemon.http.job_access import START_TIMEOUT_S
@@ -151,7 +151,7 @@ class SandboxFactory:
         }
         if memory_mib := body.memory_mb or template.memory_mib:
             process["memory_max"] = f"{memory_mib} MiB"
-        if hosts := allowed_hosts(rules, self._settings.hosts):
+        if hosts := self._settings.hosts:
             process["allow_hosts"] = hosts
         record = Record(
             template=body.template_id,
@@ -168,6 +168,7 @@ class SandboxFactory:
         sandbox = api.NewSandbox(
             timeout=f"{START_TIMEOUT_S + (READY_TIMEOUT_S if template.ready_command else 0)} s",
             labels={LABEL: encode(record).decode()},
+            network=read_rules(rules, hosts),
             wants_internet=bool(body.allow_internet_access),
         )
         return api.Submission(id=name, process=process, sandbox=sandbox)

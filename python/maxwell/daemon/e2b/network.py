@@ -6,13 +6,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.daemon.e2b.errors import E2bError, unsupported
-from maxwell.util.host_port import parse_allowlist
+from maxwell.api import models as api
+from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
+from maxwell.outbound.egress_rules import ALL_TRAFFIC, Rule, matches_rule, parse_rule
+from maxwell.util.host_port import matches_host, parse_allowlist
+from maxwell.util.ip_classification import parse_ip
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-ALL_TRAFFIC: Final = "0.0.0.0/0"
 _FORBIDDEN: Final = 403
 
 
@@ -30,8 +32,8 @@ class NetworkRules(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     rules: object = None
 
 
-def allowed_hosts(rules: NetworkRules, permitted: Sequence[str]) -> tuple[str, ...]:
-    """Returns the entries of `permitted` that the rules leave open.
+def read_rules(rules: NetworkRules, permitted: Sequence[str]) -> api.Network:
+    """Returns the rules for a sandbox that may reach the hosts in `permitted`.
 
     Raises:
         E2bError: the rules name a host that is not permitted, or cannot be enforced.
@@ -39,20 +41,25 @@ def allowed_hosts(rules: NetworkRules, permitted: Sequence[str]) -> tuple[str, .
     for name in ("dns_servers", "egress_proxy", "https_ports", "rules"):
         if getattr(rules, name):
             raise unsupported(f"the network setting {name}")
-    host_of = {entry: parse_allowlist([entry])[0].host for entry in permitted}
-    wanted = {host.lower().removesuffix("/32") for host in rules.allow_out or ()}
-    if refused := sorted(wanted - {*host_of.values()}):
-        raise E2bError(
-            _FORBIDDEN,
-            f"allow_out: this node does not let sandboxes connect to {refused[0][:80]}; its "
-            "operator can add a host with `maxwell up --tenant-host`",
-        )
-    named = tuple(entry for entry, host in host_of.items() if host in wanted)
-    denied = rules.deny_out or []
-    if rules.allow_internet_access is False or ALL_TRAFFIC in denied:
-        return named
-    if denied and len(named) < len(host_of):
-        raise unsupported(
-            "deny_out with single addresses", f"deny {ALL_TRAFFIC}, and list hosts in allow_out"
-        )
-    return tuple(host_of)
+    hosts = {host for host, _ in parse_allowlist(permitted)}
+    for text in rules.allow_out or ():
+        try:
+            rule = parse_rule(text)
+        except ValueError as error:
+            raise invalid(f"allow_out: {error}") from None
+        if not any(_overlaps(rule, host) for host in hosts):
+            raise E2bError(
+                _FORBIDDEN,
+                f"allow_out: this sandbox may not connect to {text[:80]}; the node's operator "
+                "can add a host, '*.DOMAIN' or '*' with `maxwell up --tenant-host`",
+            )
+    denied = [ALL_TRAFFIC] if rules.allow_internet_access is False else rules.deny_out
+    return api.Network(allow_out=tuple(rules.allow_out or ()), deny_out=tuple(denied or ()))
+
+
+def _overlaps(rule: Rule, host: str) -> bool:
+    if isinstance(rule, str):
+        return matches_host(rule, host) or matches_host(host, rule)
+    if parse_ip(host) is not None:
+        return matches_rule(rule, host)
+    return rule.is_global and (host == "*" or rule.num_addresses > 1)

@@ -40,7 +40,7 @@ from maxwell.daemon.http.job_ports import connect_port
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
-from maxwell.daemon.http.sandbox_submissions import as_sandbox, read_timeout
+from maxwell.daemon.http.sandbox_submissions import as_sandbox, read_network, read_timeout
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.task_logs import task_attempt_logs
@@ -359,6 +359,11 @@ class Handlers:
     async def timeout(self, request: Request) -> Response:
         return await self._process_response(
             read_timeout(await read_json_body(request, api.Timeout), _name(request))
+        )
+
+    async def network(self, request: Request) -> Response:
+        return await self._process_response(
+            read_network(await read_json_body(request, api.Network), _name(request))
         )
 
     async def bid(self, request: Request) -> Response:

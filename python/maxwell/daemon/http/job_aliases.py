@@ -38,6 +38,7 @@ _STATUS_RESOURCES: Final = (
     "/pause",
     "/resume",
     "/timeout",
+    "/network",
 )
 """The subresources that return a job's status. Job output and files must pass unchanged."""
 _UNKNOWN_JOB: Final = b'{"code":"MX2002"'

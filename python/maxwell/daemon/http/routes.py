@@ -208,6 +208,15 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
         error_statuses=(400, 404),
     ),
     Route(
+        "network",
+        "POST",
+        f"{_PROCESS_PATH}/network",
+        "Replace a sandbox's network rules",
+        api.Process,
+        body=api.Network,
+        error_statuses=(400, 404),
+    ),
+    Route(
         "pause",
         "POST",
         f"{_PROCESS_PATH}/pause",

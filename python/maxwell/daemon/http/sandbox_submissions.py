@@ -1,4 +1,4 @@
-"""Validates the requests that create a sandbox or change its timeout."""
+"""Validates the requests that create a sandbox or change its timeout or network."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.sandbox import ALLOW_HOSTS_MAX
 from maxwell.config.schema import SandboxConfig
-from maxwell.daemon.rpc.messages import SetTimeout
+from maxwell.daemon.rpc.messages import SetNetwork, SetTimeout
 from maxwell.errors import ConfigError
+from maxwell.outbound.egress_rules import parse_rule
 from maxwell.units import NS_PER_S, parse_duration_ns
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission, Timeout
+    from maxwell.api.models import Network, Submission, Timeout
     from maxwell.daemon.rpc.messages import Submit
 
 LABEL_BYTES_MAX: Final = 16 << 10
@@ -45,6 +47,7 @@ def check_sandbox_submission(body: Submission) -> None:
     if size > LABEL_BYTES_MAX:
         raise ConfigError(f"labels: larger than {LABEL_BYTES_MAX >> 10} KiB", code="MX1006")
     _timeout_ns(body.sandbox.timeout)
+    read_network(body.sandbox.network, "")
 
 
 def as_sandbox(operation: Submit, body: Submission) -> Submit:
@@ -55,7 +58,10 @@ def as_sandbox(operation: Submit, body: Submission) -> Submit:
     process = replace(
         process,
         sandbox=SandboxConfig(
-            labels=body.sandbox.labels, timeout_ns=_timeout_ns(body.sandbox.timeout)
+            labels=body.sandbox.labels,
+            allow_out=body.sandbox.network.allow_out,
+            deny_out=body.sandbox.network.deny_out,
+            timeout_ns=_timeout_ns(body.sandbox.timeout),
         ),
         folder=Path("/"),
         umask=_UMASK,
@@ -63,13 +69,26 @@ def as_sandbox(operation: Submit, body: Submission) -> Submit:
         env=(),
         guest_env=process.guest_env + process.env,
     )
-    warnings = (_NO_INTERNET,) if body.sandbox.wants_internet else ()
+    lacks_internet = body.sandbox.wants_internet and "*" not in process.allow_hosts
+    warnings = (_NO_INTERNET,) if lacks_internet else ()
     return replace(operation, processes=(process,), warnings=operation.warnings + warnings)
 
 
 def read_timeout(body: Timeout, name: str) -> SetTimeout:
     """Validates a new timeout; raises `ConfigError` (MX1005, MX1006) if invalid."""
     return SetTimeout(name, _timeout_ns(body.timeout), body.on_timeout)
+
+
+def read_network(body: Network, name: str) -> SetNetwork:
+    """Validates network rules; raises `ConfigError` (MX1006) if invalid."""
+    if len(rules := body.allow_out + body.deny_out) > 2 * ALLOW_HOSTS_MAX:
+        raise ConfigError(f"network: more than {2 * ALLOW_HOSTS_MAX} rules", code="MX1006")
+    try:
+        for rule in rules:
+            parse_rule(rule)
+    except ValueError as error:
+        raise ConfigError(f"network: {error}", code="MX1006") from None
+    return SetNetwork(name, body.allow_out, body.deny_out)
 
 
 def _timeout_ns(text: str) -> int:

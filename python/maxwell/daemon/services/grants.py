@@ -347,6 +347,7 @@ class GrantManager:
                 | messages.Give(name=name, is_account=False)
                 | messages.Rebid(name=name)
                 | messages.SetTimeout(name=name)
+                | messages.SetNetwork(name=name)
                 | messages.WriteStdin(name=name)
                 | messages.GetExecSocket(name=name)
             ):

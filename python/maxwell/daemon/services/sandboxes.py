@@ -97,6 +97,16 @@ class Sandboxes:
             self.restart_timeout(entry)
             self._resuming.append(entry)
 
+    def set_network(self, entry: ProcessEntry, request: messages.SetNetwork) -> None:
+        """Handles a request; raises `ConfigError` (MX1009) if the job is not a sandbox."""
+        if (sandbox := entry.config.sandbox) is None:
+            raise ConfigError(f"network: {entry.name!r} is not a sandbox", code="MX1009")
+        sandbox = replace(sandbox, allow_out=request.allow_out, deny_out=request.deny_out)
+        entry.config = replace(entry.config, sandbox=sandbox)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        if proxies := self._engine.listeners.proxies:
+            proxies.expire_rules(entry)
+
     def restart_timeout(self, entry: ProcessEntry) -> None:
         if (sandbox := entry.config.sandbox) is not None:
             expires_s = self._clock.wall_s() + sandbox.timeout_ns / NS_PER_S

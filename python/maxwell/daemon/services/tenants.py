@@ -169,11 +169,11 @@ def _reserved_bytes(process: ProcessConfig) -> dict[str, int]:
 
 
 def _check_hosts(node: NodeConfig, process: ProcessConfig) -> None:
-    from maxwell.util.host_port import parse_allowlist
+    from maxwell.util.host_port import covers, parse_allowlist
 
     permitted = parse_allowlist(node.tenant_hosts)
     for endpoint in parse_allowlist(process.allow_hosts):
-        if endpoint not in permitted:
+        if not any(covers(entry, endpoint) for entry in permitted):
             raise ConfigError(
                 f"allow_hosts: this node does not let grant holders connect to {endpoint}",
                 code="MX1009",

@@ -15,7 +15,7 @@ from maxwell.api.abridged_text import (
     abridge,
     abridge_arguments,
 )
-from maxwell.api.models import Process, PublishedPort, Sandbox
+from maxwell.api.models import Network, Process, PublishedPort, Sandbox
 from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
 from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
@@ -165,6 +165,7 @@ def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
         memory_max_bytes=config.memory_max_bytes,
         disk_max_bytes=config.disk_max_bytes,
         allow_hosts=config.allow_hosts,
+        network=Network(allow_out=sandbox.allow_out, deny_out=sandbox.deny_out),
     )
 
 

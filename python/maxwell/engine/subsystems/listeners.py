@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.config.schema import PortMapping
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.subsystems.proxy_links import ProxyLinks
 
 
 class _Published(NamedTuple):
@@ -44,6 +45,7 @@ class JobListeners(Subsystem):
 
     Attributes:
         on_bound: called when a job's ports have been bound.
+        proxies: serves the HTTP proxies, once a job has allowed hosts.
     """
 
     def __init__(self, engine: EngineContext, directory: Path | None = None) -> None:
@@ -52,6 +54,7 @@ class JobListeners(Subsystem):
         self._by_pid: dict[int, _Published] = {}
         self._by_source: dict[int, _Published] = {}
         self._epoll = select.epoll()
+        self.proxies: ProxyLinks | None = None
         self.on_bound: Callable[[ProcessEntry], None] = lambda _: None
 
     @property
@@ -65,6 +68,14 @@ class JobListeners(Subsystem):
         Raises:
             ConfigError: a port cannot be bound.
         """
+        if entry.config.allow_hosts:
+            from maxwell.engine.subsystems.proxy_links import ProxyLinks
+
+            try:
+                self.proxies = self.proxies or ProxyLinks(self._epoll)
+            except OSError as error:
+                raise ConfigError(f"allow_hosts: failed to open a socket: {error}") from error
+            self.proxies.jobs[entry.pid], entry.proxy_link = entry, self.proxies.address
         if entry.config.publish:
             try:
                 self._publish(entry)
@@ -115,7 +126,10 @@ class JobListeners(Subsystem):
 
     def poll(self) -> None:
         """Sends their ports to the host processes that have connected."""
-        for descriptor, _ in self._epoll.poll(0) if self._by_source else ():
+        for descriptor, _ in self._epoll.poll(0) if self._by_source or self.proxies else ():
+            if self.proxies and descriptor not in self._by_source:
+                self.proxies.serve(descriptor)
+                continue
             source, listeners = self._by_source[descriptor]
             with suppress(OSError), source.accept()[0] as peer:
                 identity = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
@@ -128,6 +142,8 @@ class JobListeners(Subsystem):
 
     def release(self, entry: ProcessEntry) -> None:
         """Frees a job's ports and removes its exec socket."""
+        if self.proxies:
+            self.proxies.jobs.pop(entry.pid, None)
         if entry.exec_socket:
             with suppress(OSError):
                 os.unlink(entry.exec_socket)
@@ -145,4 +161,6 @@ class JobListeners(Subsystem):
     def close(self) -> None:
         while self._by_pid:
             self._unpublish(self._by_pid.popitem()[1])
+        if self.proxies:
+            self.proxies.close()
         self._epoll.close()

@@ -18,13 +18,14 @@ from contextlib import ExitStack, suppress
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Final
 
+from maxwell.executor.confine.engine_link import EngineLink
+from maxwell.executor.confine.host_filter import CLOSED, HostFilter
 from maxwell.executor.confine.init import Flow
-from maxwell.outbound.address_filter import is_local, is_same_host, resolve
 from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
 CONNECTIONS_MAX: Final = 256
 """Each connection uses a thread and two descriptors. Further ones wait in the listen backlog."""
@@ -45,30 +46,20 @@ _STATUS: Final = {EINVAL: 400, EACCES: 403}
 
 
 class HttpProxy:
-    """Relays a sandbox's connections.
+    """Relays a sandbox's connections to `hosts`, up to `connections_max` at once."""
 
-    Args:
-        allowed: the endpoints that the command may connect to.
-        providers: the configured model servers, which it must call through the gateway.
-        connections_max: the number of connections that are served at once.
-    """
-
-    def __init__(
-        self,
-        allowed: Iterable[Endpoint],
-        providers: Iterable[Endpoint],
-        connections_max: int | None = None,
-    ) -> None:
-        self._allowed = tuple(allowed)
-        self._providers = tuple(providers)
-        self._forwarded = {e.port: e for e in self._allowed if e.host in SANDBOX_LOOPBACK}
+    def __init__(self, hosts: HostFilter, link: EngineLink, connections_max: int | None) -> None:
+        self._hosts, self._link = hosts, link
+        self._forwarded = {e.port: e for e in hosts.allowed if e.host in SANDBOX_LOOPBACK}
         self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
 
     @classmethod
     def from_json(cls, text: str, connections_max: int | None = None) -> HttpProxy:
-        """Creates a proxy from a JSON array of its endpoints."""
-        allowed, providers = json.loads(text)
-        return cls(map(Endpoint._make, allowed), map(Endpoint._make, providers), connections_max)
+        """Creates a proxy from the settings that `NetworkPolicy` encodes."""
+        *lists, advice, link = json.loads(text)
+        allowed, providers, reserved = ([*map(Endpoint._make, one)] for one in lists)
+        hosts = HostFilter(allowed, providers, reserved, advice)
+        return cls(hosts, EngineLink(*link), connections_max)
 
     def start(self, descriptors: Sequence[int]) -> None:
         """Serves the listening sockets in the background until this process exits."""
@@ -94,35 +85,6 @@ class HttpProxy:
             threading.Thread(target=self._serve, args=arguments, daemon=True).start()
             on_error.pop_all()
         return near
-
-    def addresses(self, target: Endpoint) -> list[str]:
-        """Returns the addresses to connect to for a target.
-
-        Raises:
-            OutboundError: the target is not allowed or cannot be resolved.
-        """
-        # Check the name before resolving it, because a DNS query can leak data.
-        if target not in self._allowed:
-            raise OutboundError(EACCES, f"blocked by the sandbox; add --allow-host {target}")
-        addresses = resolve(target, local=True)
-        for address in filter(is_local, addresses):
-            endpoint = Endpoint(address, target.port)
-            if target.host != "localhost" and endpoint not in self._allowed:
-                reason = f"{target.host} resolves to a private address; add --allow-host {endpoint}"
-                raise OutboundError(EACCES, reason)
-            if self._is_provider(endpoint):
-                raise OutboundError(EACCES, f"{target} is a model provider; use the gateway")
-        return addresses
-
-    def _is_provider(self, endpoint: Endpoint) -> bool:
-        for provider in self._providers:
-            with suppress(OutboundError):
-                if provider.port == endpoint.port and any(
-                    is_same_host(address, endpoint.host)
-                    for address in resolve(provider, local=True)
-                ):
-                    return True
-        return False
 
     def _accept(self, listener: socket.socket) -> None:
         forwarded = self._forwarded.get(listener.getsockname()[1])
@@ -152,10 +114,48 @@ class HttpProxy:
             target, request = parse_request(head)
             reply = b"" if request else b"HTTP/1.1 200 Connection established\r\n\r\n"
             request += body
-        with _connect(target, self.addresses(target)) as server:
-            client.sendall(reply)
-            server.sendall(request)
-            _relay(client, server)
+        server = None
+        try:
+            addresses = self._hosts.addresses(target, self._link.rules())
+            server, address = _connect(target, addresses)
+            with server, self._link.guard((server, client), target.host, address):
+                client.sendall(reply)
+                if reply:
+                    request, name = _read_server_name(client, server, request)
+                    if name != target.host:
+                        self._hosts.check_name(name)
+                server.sendall(request)
+                _relay(client, server)
+        except OutboundError as error:
+            if error.errno == EACCES:
+                self._link.report(f"{target}: {error.reason}")
+            # A client that has closed its network expects requests to fail, not to be answered.
+            if server is None and (reply or error.reason != CLOSED):
+                raise
+
+
+def _read_server_name(
+    client: socket.socket, server: socket.socket, data: bytes
+) -> tuple[bytes, str]:
+    """Returns a tunnel's first bytes, and the host that they name if they start a TLS handshake."""
+    import ssl
+
+    poller = select.poll()
+    for connection in (client, server):  # In some protocols, the server speaks first.
+        poller.register(connection, select.POLLIN)
+    if not data and client.fileno() in dict(poller.poll()):
+        data = client.recv(HEAD_BYTES_MAX)
+    names = [""]
+    context, incoming = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.MemoryBIO()
+    context.sni_callback = lambda _, name, __: names.append(name or "")
+    parser, chunk = context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True), data
+    with suppress(ssl.SSLError):  # Without a certificate, the handshake ends after the name.
+        while chunk and data.startswith(b"\x16") and len(data) < HEAD_BYTES_MAX:
+            incoming.write(chunk)
+            with suppress(ssl.SSLWantReadError):
+                parser.do_handshake()
+            data += (chunk := b"" if names[1:] else client.recv(HEAD_BYTES_MAX))
+    return data, re.sub(r"[^\w.-]", "_", names[-1]).lower().rstrip(".")
 
 
 def parse_request(head: bytes) -> tuple[Endpoint, bytes]:
@@ -214,15 +214,15 @@ def _send_error(client: socket.socket, error: OutboundError) -> None:
         pass
 
 
-def _connect(target: Endpoint, addresses: Sequence[str]) -> socket.socket:
+def _connect(target: Endpoint, addresses: Sequence[str]) -> tuple[socket.socket, str]:
     """Connects to the first address that accepts, alternating between IPv4 and IPv6."""
     pairs = zip_longest((a for a in addresses if ":" not in a), (a for a in addresses if ":" in a))
     *others, last = filter(None, chain.from_iterable(pairs))
     for address in others:
         with suppress(OSError):
-            return socket.create_connection((address, target.port), _FALLBACK_TIMEOUT_S)
+            return socket.create_connection((address, target.port), _FALLBACK_TIMEOUT_S), address
     try:
-        return socket.create_connection((last, target.port), _CONNECT_TIMEOUT_S)
+        return socket.create_connection((last, target.port), _CONNECT_TIMEOUT_S), last
     except OSError as error:
         raise OutboundError(ECONNREFUSED, f"failed to connect to {target}: {error}") from error
 

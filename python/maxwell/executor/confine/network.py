@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
@@ -11,7 +12,7 @@ from urllib.parse import urlsplit
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.gateway.shared.providers import OLLAMA, OLLAMA_PORT, PROVIDERS, known_providers
-from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist
+from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist, parse_endpoint
 from maxwell.util.ip_classification import is_loopback
 
 if TYPE_CHECKING:
@@ -26,15 +27,29 @@ class NetworkPolicy:
     Args:
         allow_hosts: validated `HOST[:PORT]` entries.
         environ: the command's environment before the gateway replaces the providers' addresses.
+        advice: how to allow the host `{0}`, if the node's operator decides that.
+        link: the arguments of the proxy's `EngineLink`.
 
     Raises:
         ConfigError: MX1060 if an entry is a model provider.
     """
 
-    def __init__(self, allow_hosts: Sequence[str], environ: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        allow_hosts: Sequence[str],
+        environ: Mapping[str, str],
+        advice: str = "",
+        link: Sequence[object] = (),
+    ) -> None:
         self._allowed = parse_allowlist(allow_hosts)
         self._providers = sorted(set(_configured_providers(environ)))
         default_hosts = {urlsplit(spec.address).hostname for spec in PROVIDERS.values()}
+        reserved = {Endpoint(host, 443) for host in default_hosts if host}
+        if advice or any("*" in entry for entry in allow_hosts):
+            reserved.update(_configured_providers(os.environ))
+            reserved.update(_upstream_proxies(os.environ), _upstream_proxies(environ))
+        advice = advice or "add --allow-host {0}"
+        self._settings = [self._allowed, self._providers, sorted(reserved), advice, link]
         loopback_ports = {port for host, port in self._providers if is_loopback(host)}
         for endpoint in self._allowed:
             if (
@@ -57,8 +72,19 @@ class NetworkPolicy:
         url = f"http://127.0.0.1:{port}"
         variables = {"http_proxy": url, "https_proxy": url, "no_proxy": ",".join(SANDBOX_LOOPBACK)}
         variables |= {name.upper(): value for name, value in variables.items()}
-        variables[NETWORK_VARIABLE] = json.dumps([self._allowed, self._providers])
+        variables[NETWORK_VARIABLE] = json.dumps(self._settings)
         return [port, *sorted(forwarded - {gateway_port})], variables
+
+
+def _upstream_proxies(environ: Mapping[str, str]) -> Iterator[Endpoint]:
+    """Yields the host's own proxies, which would connect to the hosts that this one refuses."""
+    for name, value in environ.items():
+        if value and name.lower() in {"http_proxy", "https_proxy", "all_proxy"}:
+            with suppress(ValueError):
+                url = urlsplit(value if "://" in value else f"//{value}")
+                yield parse_endpoint(
+                    url.netloc.split("@")[-1], 443 if url.scheme == "https" else 80
+                )
 
 
 def _configured_providers(environ: Mapping[str, str]) -> Iterator[Endpoint]:

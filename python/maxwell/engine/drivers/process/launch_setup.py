@@ -84,7 +84,7 @@ def open_services(
     Raises:
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
-    network = _network_policy(entry.config, environ)
+    network = _network_policy(entry.config, environ, entry.proxy_link, entry.pid)
     if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
         passed = confinement.env if confinement is not None and network is not None else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
@@ -169,12 +169,17 @@ def _check_published(spec: ProcessConfig, network: NetworkPolicy | None, gateway
             )
 
 
-def _network_policy(spec: ProcessConfig, environ: Mapping[str, str]) -> NetworkPolicy | None:
+def _network_policy(
+    spec: ProcessConfig, environ: Mapping[str, str], link: str = "", pid: int = 0
+) -> NetworkPolicy | None:
     if not spec.allow_hosts:
         return None
     from maxwell.executor.confine.network import NetworkPolicy
 
-    return NetworkPolicy(spec.allow_hosts, environ)
+    advice = "the node needs `maxwell up --tenant-host {0}`"
+    if spec.sandbox is None:
+        advice = f"{advice}, and the job --allow-host" if spec.is_tenant else ""
+    return NetworkPolicy(spec.allow_hosts, environ, advice, (link, pid, spec.sandbox is not None))
 
 
 def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
