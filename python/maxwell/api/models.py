@@ -55,6 +55,10 @@ class NewSandbox(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     wants_internet: bool = False
     """Whether the client asked for open network access. Without the host `*`, it is warned."""
     network: Network = Network()
+    owner: str = ""
+    """The full name of a running job on this node, whose bill, limits and lifetime it shares."""
+    stays: bool = False
+    """Whether it outlives that job."""
 
 
 class Timeout(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -82,6 +86,8 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     network: Network = Network()
     owner: str = ""
     """The name of the job that it belongs to, if any."""
+    stays: bool = False
+    """Whether it outlives its job, or has outlived one."""
 
 
 class CarriedPaths(msgspec.Struct, kw_only=True, frozen=True, forbid_unknown_fields=True):

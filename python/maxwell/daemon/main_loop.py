@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api.auth_token import TOKEN_FILE, ReloadingToken, load_or_create_token
 from maxwell.config import AccountConfig, FleetConfig
 from maxwell.daemon.event_loop import DaemonLoop
 from maxwell.daemon.host import DaemonHost
@@ -209,6 +210,12 @@ class Daemon:
         )
         if self._rent_mw:
             engine.economy.use_default_cap(self._rent_mw)
+        if not isinstance(self._listeners, int | None) and (url := self._listeners.e2b_job_url):
+            from maxwell.daemon.e2b.job_variables import with_sandbox_access
+
+            path = self._state.path / TOKEN_FILE
+            token = ReloadingToken(load_or_create_token(path), path)
+            engine.extend_launch = partial(with_sandbox_access, url, token)
         persistent.track(engine.processes, engine.economy)
         prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
         compile_queue = stack.enter_context(

@@ -85,6 +85,7 @@ class Engine(ABC):
         """A callback that persists the ledger. Paid external calls wait until it returns True."""
         self.start_gate: Final = StartGate()
         self.usage_store = UsageStore()
+        self.extend_launch: Callable[[ProcessEntry, ProcessConfig], ProcessConfig] | None = None
         self.subsystems: tuple[Subsystem, ...] = ()
         self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}
         self._config_warnings: Sequence[str] = ()
@@ -136,6 +137,7 @@ class Engine(ABC):
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
         entry.number = number or entry.pid
+        entry.extend_launch = self.extend_launch
         entry.funds.working_balance = self._working_balance(process, admitted)
         self.driver_of(process).register(entry)
         entry.registered_s = self.clock.source.wall_s()

@@ -82,6 +82,9 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     if (process.vm or process.gpu) and process.uncollected_uj:
         noun, excess = "VM" if process.vm else "job", joules(process.uncollected_uj)
         warnings.append(f"overrun: the {noun} exceeded its balance by {excess}")
+    if process.sandboxes is not None:
+        part, used = format_energy(process.sandboxes.used_uj), format_energy(process.used_uj)
+        details.append(f"its sandboxes used {part} of the job's {used}")
     if process.prior is not None:
         details.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
         if process.energy_max_uj is not None and not models:
@@ -105,7 +108,8 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
 def _totals(process: ProcessRecord, accuracy: str, advice: str) -> tuple[str, str]:
     """Returns a line each for dollars and energy, with the advice beside the limit it concerns."""
     models, limit_uj = shown_models(process), process.energy_max_uj
-    total_uj = process.used_uj if limit_uj or process.prior else process.total_energy_uj
+    has_parts = process.prior or process.sandboxes
+    total_uj = process.used_uj if limit_uj or has_parts else process.total_energy_uj
     dollars = spending_line(models, process.spend_max_microusd)
     energy = total_energy_line(models, total_uj, limit_uj, accuracy)
     advice = advice and f"; {advice[0].lower()}{advice[1:].removesuffix('.')}"

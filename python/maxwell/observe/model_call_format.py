@@ -15,6 +15,7 @@ from maxwell.observe.call_table import escaped
 from maxwell.observe.number_format import joules, uncertainty
 from maxwell.observe.rate_limit_format import delay_parts
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.job_usage import NO_USAGE
 from maxwell.records.model_bill import (
     ESTIMATE_SOURCE,
     GPU_SOURCE,
@@ -189,8 +190,11 @@ def confirmed_split(bill: ModelBill) -> str:
 
 
 def job_models(process: ProcessRecord) -> Sequence[ModelBill]:
-    """Returns a job's bills over all attempts."""
-    return process.models if process.prior is None else process.prior.plus(0, process.models).models
+    """Returns a job's bills over all attempts, with those of its sandboxes."""
+    models = process.models
+    if process.sandboxes is not None:
+        models = NO_USAGE.plus(0, (*process.sandboxes.models, *models)).models
+    return models if process.prior is None else process.prior.plus(0, models).models
 
 
 def shown_models(process: ProcessRecord) -> list[ModelBill]:

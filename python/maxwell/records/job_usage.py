@@ -41,4 +41,28 @@ class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
         return JobUsage(self.used_uj, with_blocker(models, blocker))
 
 
+class SandboxBill(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What sandboxes used while they belonged to a process. See `ProcessEntry` for the fields."""
+
+    local_uj: int = 0
+    energy_uj: int = 0
+    paid_credits: int = 0
+    request_credits: int = 0
+    cpu_ns: int = 0
+    models: tuple[ModelBill, ...] = ()
+
+    @property
+    def used_uj(self) -> int:
+        return self.local_uj + sum(model.energy_uj for model in self.models)
+
+    def plus(self, other: SandboxBill, sign: int = 1) -> SandboxBill:
+        """Returns the sum of two bills, or their difference."""
+        added = (model if sign > 0 else model.negated() for model in other.models)
+        models = tuple(m for m in Bill((*added, *self.models)).models() if m.calls or m.refused)
+        names = self.__struct_fields__[:-1]
+        sums = {name: getattr(self, name) + sign * getattr(other, name) for name in names}
+        return SandboxBill(**sums, models=models)
+
+
 NO_USAGE: Final = JobUsage()
+NO_SANDBOXES: Final = SandboxBill()

@@ -15,7 +15,7 @@ from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.bill_groups import ConversationSummary
 from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.gpu_bill import GpuBill
-from maxwell.records.job_usage import JobUsage
+from maxwell.records.job_usage import NO_SANDBOXES, JobUsage, SandboxBill
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import Loop, ModelBill
 from maxwell.records.reply_record import ReplyRecord
@@ -145,6 +145,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Set if the process is a command that was assigned GPUs."""
     conversations: ConversationSummary | None = None
     """Set if the command's model calls formed several conversations."""
+    sandboxes: SandboxBill | None = None
+    """Set if the process had sandboxes, which the other fields exclude."""
 
     def __post_init__(self) -> None:
         if not self.cause:
@@ -160,7 +162,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
         """The energy that counts against `energy_max`, over all attempts."""
         calls_credits = self.request_credits if self.models else 0
         local_uj = self.paid_credits - calls_credits + self.uncollected_uj
-        return (self.prior or JobUsage()).plus(local_uj, self.models).used_uj
+        sandboxes_uj = (self.sandboxes or NO_SANDBOXES).used_uj
+        return (self.prior or JobUsage()).plus(local_uj + sandboxes_uj, self.models).used_uj
 
     @property
     def total_energy_uj(self) -> int:
@@ -181,6 +184,7 @@ OPTIONAL_FIELDS: Final = (
     "loop",
     "conversations",
     "gpu",
+    "sandboxes",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.app import PeerKeyOpener
+    from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore
-    from maxwell.util.clock import Clock
 
 
 class E2bApp:
@@ -48,11 +48,12 @@ class E2bApp:
         settings: E2bSettings,
         node_app: ASGIApp,
         token: ReloadingToken,
-        clock: Clock,
+        engine: EngineClient,
         ask_peers: PeerKeyOpener | None,
         uploads: UploadStore,
     ) -> None:
-        self._callers = Callers(node_app, token, clock, ask_peers)
+        clock = engine.clock
+        self._callers = Callers(node_app, token, engine, ask_peers)
         self._guests = GuestRouter(NodeCalls(node_app), settings, clock)
         self._templates = templates = TemplateStore(settings)
         self._uploads = BuildUploads(uploads, clock)
@@ -106,6 +107,7 @@ class E2bApp:
             match, matched = route.matches(scope)
             if match == Match.FULL:
                 scope.update(matched)
+                await self._callers.authorize(request, caller)
                 return await handler(request, caller)
         raise unsupported(f"{request.method} {scope['path'][:200]}")
 

@@ -9,8 +9,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.api import models as api
 from maxwell.api.state_dir import E2B_ENV_FILE
 from maxwell.daemon.e2b.errors import E2bError
-from maxwell.daemon.e2b.keys import KEY_PATTERN, open_key
+from maxwell.daemon.e2b.keys import KEY_PATTERN, JobKey, open_job_key, open_key
 from maxwell.daemon.e2b.node_calls import NodeCalls
+from maxwell.daemon.e2b.sandbox import NotFound, Sandbox, find_sandbox
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.rpc.messages import Done, UseSandbox
+from maxwell.errors import MaxwellError
+from maxwell.grants.job_names import qualified_name, unqualified_name
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -18,19 +23,34 @@ if TYPE_CHECKING:
 
     from maxwell.api.auth_token import ReloadingToken
     from maxwell.daemon.http.app import PeerKeyOpener
-    from maxwell.util.clock import Clock
+    from maxwell.daemon.http.engine_client import EngineClient
 
 PEER_KEY_S: Final = 30
 """How long a peer's answer about its key is used, and so how late a rotation takes effect."""
 
 
 class Caller(NamedTuple):
-    """The operator, or a tenant."""
+    """The operator, a tenant, or a job of either."""
 
     node: NodeCalls
     """Has the caller's limits and view."""
     grant_id: str = ""
     """The ID of a tenant's root grant."""
+    job: JobKey | None = None
+
+    def owns(self, sandbox: Sandbox) -> bool:
+        """Returns whether a sandbox belongs to the calling job."""
+        name = self.job and (unqualified_name(self.job.name) if self.grant_id else self.job.name)
+        return sandbox.settings.owner == name
+
+    def lists(self, sandbox: Sandbox, *, by_metadata: bool) -> bool:
+        """A job lists its own sandboxes, so that its clean-up cannot kill those of others."""
+        if sandbox.grant_id != self.grant_id:
+            return False
+        if self.job is None or self.owns(sandbox):
+            return True
+        is_sought = by_metadata or sandbox.settings.stays
+        return self.job.is_trusted and is_sought and not sandbox.settings.owner
 
     async def require_active_grant(self) -> None:
         """Raises `E2bError` if a tenant's grant has ended. Call it before work outside a job."""
@@ -42,16 +62,24 @@ class Callers:
     """Opens this node's keys, and in a cluster has the peers open theirs."""
 
     def __init__(
-        self, app: ASGIApp, token: ReloadingToken, clock: Clock, ask_peers: PeerKeyOpener | None
+        self,
+        app: ASGIApp,
+        token: ReloadingToken,
+        engine: EngineClient,
+        ask_peers: PeerKeyOpener | None,
     ) -> None:
-        self._app, self._token, self._clock, self._ask_peers = app, token, clock, ask_peers
+        self._app, self._token, self._engine, self._ask_peers = app, token, engine, ask_peers
+        self._clock = engine.clock
         self._peer_keys: dict[str, tuple[str, float]] = {}
         self._asking = asyncio.Lock()
 
     async def of(self, request: Request) -> Caller:
         """Returns a request's caller, or raises `E2bError`."""
         key = request.headers.get("x-api-key", "")
-        if (grant := open_key(str(self._token), key)) is None:
+        if (job := open_job_key(str(self._token), key)) is not None:
+            await self._use(job)
+            grant = job.grant
+        elif (grant := open_key(str(self._token), key)) is None:
             grant = await self._open_peer_key(key)
         if grant is None:
             raise E2bError(
@@ -60,10 +88,50 @@ class Callers:
                 "`maxwell grant e2b`",
             )
         if not grant:
-            return Caller(NodeCalls(self._app))
+            return Caller(NodeCalls(self._app), job=job)
         from maxwell.grants.token import read_grant
 
-        return Caller(NodeCalls(self._app, grant), read_grant(grant).id)
+        return Caller(NodeCalls(self._app, grant), read_grant(grant).id, job)
+
+    async def authorize(self, request: Request, caller: Caller) -> None:
+        """Applies the limits of a job's key, and hands over a sandbox whose job has ended.
+
+        Raises:
+            E2bError: the key does not permit the request.
+        """
+        job, path, is_read = caller.job, str(request.scope["path"]), request.method == "GET"
+        is_about_images = "/templates" in path or path.endswith("/snapshots")
+        if job and is_about_images and not (is_read or job.is_trusted):
+            raise E2bError(
+                HTTPStatus.FORBIDDEN,
+                "a confined or VM job can change templates only with `--env E2B_API_KEY`",
+            )
+        connects = path.endswith(("/connect", "/resume"))
+        if not ((name := request.path_params.get("id")) and (job or connects)):
+            return
+        sandbox = await find_sandbox(caller.node, name)
+        is_left = sandbox.settings.stays and not sandbox.settings.owner
+        if is_left and (connects or (job and not job.is_trusted)):
+            await self._use(
+                job, qualified_name(name, sandbox.grant_id) if sandbox.grant_id else name
+            )
+            sandbox = await find_sandbox(caller.node, name)
+        if job is None or caller.owns(sandbox):
+            return
+        if not job.is_trusted or sandbox.grant_id != caller.grant_id:
+            raise NotFound(name)
+        if (owner := sandbox.settings.owner) and not (is_read or connects):
+            raise E2bError(HTTPStatus.FORBIDDEN, f"sandbox {name} belongs to job {owner}")
+
+    async def _use(self, job: JobKey | None, sandbox: str = "") -> None:
+        request = UseSandbox(job.name if job else "", job.registered_s if job else 0, sandbox)
+        REQUEST_GRANT.set("")
+        try:
+            await self._engine.request(request, Done)
+        except MaxwellError as error:
+            if error.code != "MX2002":
+                raise
+            raise E2bError(HTTPStatus.UNAUTHORIZED, "the job of this API key has ended") from None
 
     async def _open_peer_key(self, key: str) -> str | None:
         if self._ask_peers is None or KEY_PATTERN.fullmatch(key) is None:

@@ -114,7 +114,7 @@ class SandboxControl:
         found = [
             sandbox
             for sandbox in await list_sandboxes(caller.node)
-            if sandbox.grant_id == caller.grant_id
+            if caller.lists(sandbox, by_metadata=bool(metadata))
             and _state(sandbox) in states
             and metadata.items() <= sandbox.record.metadata.items()
             and sandbox.record.started_unix_ms >= after_ms

@@ -119,7 +119,7 @@ class SandboxFactory:
         self, caller: Caller, body: NewSandbox, template: Template, seed: bytes
     ) -> Sandbox:
         name = new_id(seed, caller.grant_id)
-        submission = self._submission(name, body, template)
+        submission = self._submission(name, body, template, caller)
         await caller.node.ask(api.Submitted, "POST", "/processes", submission)
         try:
             sandbox = await find_sandbox(caller.node, name)
@@ -138,7 +138,9 @@ class SandboxFactory:
         elif count:
             await kill_sandbox(sandbox, _CLIENT_LEFT)
 
-    def _submission(self, name: str, body: NewSandbox, template: Template) -> api.Submission:
+    def _submission(
+        self, name: str, body: NewSandbox, template: Template, caller: Caller
+    ) -> api.Submission:
         rules = body.network or NetworkRules()
         rules = replace(rules, allow_internet_access=body.allow_internet_access)
         process: dict[str, object] = {
@@ -167,6 +169,8 @@ class SandboxFactory:
         )
         sandbox = api.NewSandbox(
             timeout=f"{START_TIMEOUT_S + (READY_TIMEOUT_S if template.ready_command else 0)} s",
+            owner=caller.job.name if caller.job else "",
+            stays=record.metadata.get("maxwell.stay") == "true",
             labels={LABEL: encode(record).decode()},
             network=read_rules(rules, hosts),
             wants_internet=bool(body.allow_internet_access),

@@ -278,7 +278,7 @@ async def _serve_e2b(
     from maxwell.daemon.e2b.app import E2bApp
 
     node_app = api.app(owner_only=False)
-    app = E2bApp(config.settings, node_app, token, engine.clock, api.open_peer_key, api.uploads)
+    app = E2bApp(config.settings, node_app, token, engine, api.open_peer_key, api.uploads)
     preparation = asyncio.create_task(app.prepare())
     if config.certificate is None:
         server = _Server(app, engine, websockets=app.websocket_protocol)

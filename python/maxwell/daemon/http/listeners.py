@@ -116,6 +116,13 @@ class Listeners:
         return f"https://{BindAddress(hostname() if address.is_wildcard else address.host, port)}"
 
     @property
+    def e2b_job_url(self) -> str:
+        """The same for this node's jobs, which need no certificate on the loopback address."""
+        if self.e2b is None or not ((address := self._remote_e2b_address) and address.is_wildcard):
+            return self.e2b_url
+        return f"http://127.0.0.1:{self.e2b.getsockname()[1]}"
+
+    @property
     def url(self) -> str:
         """The local web UI's URL; empty if it is disabled."""
         listener = self.remote if self.allows_plain_http else self.loopback

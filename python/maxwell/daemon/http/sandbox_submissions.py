@@ -62,6 +62,8 @@ def as_sandbox(operation: Submit, body: Submission) -> Submit:
             allow_out=body.sandbox.network.allow_out,
             deny_out=body.sandbox.network.deny_out,
             timeout_ns=_timeout_ns(body.sandbox.timeout),
+            owner=body.sandbox.owner,
+            stays=body.sandbox.stays and bool(body.sandbox.owner),
         ),
         folder=Path("/"),
         umask=_UMASK,

@@ -478,6 +478,8 @@ class GrantManager:
                 process = replace(process, has_default_funds=True)
         if grant.is_dollar_only:
             process = replace(process, has_unpaid_calls=True)
+        if process.is_tenant and self._engine.extend_launch and not process.sandbox:
+            process = replace(process, tenant_grant=text)
         env = dict(process.env)
         if process.is_tenant or process.sandbox:
             env = tenant_environment(grant, process)

@@ -4,12 +4,14 @@ A call is approved by the same `CallAdmission`, and in the same queues, as a loc
 in flight hold is stored by share, and not in the account's rows: a node that takes over the ledger
 derives the holds again, so that neither node releases one twice.
 
-Reports state totals, so repeats are harmless.
+Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/NUMBER`, and
+its final bill includes them.
 """
 
 from __future__ import annotations
 
 from itertools import count
+from operator import sub
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import astuple, replace
@@ -139,7 +141,13 @@ class RemoteCallManager:
 
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:
         """Charges the rest of an attempt's calls. `used` is None if its node was lost."""
-        row = self._rows.get(share) or RemoteCallsRow(payer)
+        job = RemoteCallsRow(payer)
+        for part in [one for one in {**self._queues, **self._rows} if one.startswith(f"{share}/")]:
+            row = self._rows.get(part, job)
+            job = RemoteCallsRow(payer, row.batch, job=row.job)
+            self.finish(part, payer, used and row.used)
+            used = used and CallUsage(*map(sub, astuple(used), astuple(row.used)))
+        row = self._rows.get(share, job)
         self._close_queue(share)
         if used is not None:
             row = self._revive(row)

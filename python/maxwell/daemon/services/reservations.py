@@ -185,7 +185,7 @@ class ReservationManager:
 
     def _find(self, share: str) -> tuple[str, str, GrantRow] | None:
         """Returns the account name, suffix and row of a share that is still open."""
-        id_, dot, number = share.partition(".")
+        id_, dot, number = share.partition("/")[0].partition(".")
         name, suffix = PREFIX + id_, dot + number
         row = self._grants.rows.get(name)
         if row is None or self._ledger.grants[name].is_revoked:

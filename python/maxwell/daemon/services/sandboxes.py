@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.daemon.services.sandbox_owners import SandboxOwners
 from maxwell.daemon.services.tenants import provider_environment
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError
@@ -43,6 +44,7 @@ class Sandboxes:
         self._engine = engine
         self._persistent = persistent
         self._kill = kill
+        self.owners: Final = SandboxOwners(engine, persistent, kill)
         self._clock = engine.clock.source
         self._expires_s: dict[ProcessEntry, float] = {}
         self._next_s = math.inf
@@ -52,7 +54,10 @@ class Sandboxes:
         """Lets the operator's sandbox use the node's providers if its account has a daily limit.
 
         That amount is also the sandbox's own limit, which still holds if the account loses its.
+        A job's sandbox gets that job's access instead.
         """
+        if process.sandbox is not None and process.sandbox.owner:
+            return self.owners.bind(process)
         if process.sandbox is None or process.holder:
             return process
         limit = self._engine.economy.ledger.daily_limits.limit_microusd(process.account)
@@ -65,6 +70,7 @@ class Sandboxes:
         """Starts a new sandbox's timeout, or continues that of one from the previous boot."""
         if (sandbox := entry.config.sandbox) is None:
             return
+        self.owners.add(entry)
         if sandbox.expires_s:
             self._watch(entry, sandbox.expires_s)
         else:

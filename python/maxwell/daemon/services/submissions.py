@@ -258,8 +258,9 @@ class SubmissionManager:
             # The cluster has checked its own jobs against all nodes.
             if self._engine.gpus is not None and not (operation.cluster_job or operation.epoch):
                 self._engine.gpus.check(process)
+            process = self._sandboxes.with_model_access(process)
             self._payers.accounts.check_funds(process, operation.accounts)
-            processes.append(replace(self._sandboxes.with_model_access(process), name=name))
+            processes.append(replace(process, name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
             raise ConfigError(
                 f"too many processes: {len(active.current):,} are active (maximum "

@@ -14,7 +14,7 @@ from maxwell.grants.token import PREFIX, grant_of
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from maxwell.config import NodeConfig, ProcessConfig
@@ -108,15 +108,15 @@ def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
     return {}
 
 
-def provider_environment() -> dict[str, str]:
-    """Returns the node's provider settings, and none of its other variables."""
+def provider_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Returns the provider settings of the node or a job, and none of its other variables."""
     from maxwell.gateway.shared import tariff_file
     from maxwell.gateway.shared.environment import is_set_up, with_providers
 
-    if not is_set_up(os.environ):
+    if not is_set_up(environ):
         return {}
-    tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(os.environ))}
-    return with_providers(tariff, os.environ)
+    tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(environ))}
+    return with_providers(tariff, environ)
 
 
 def _check_image(process: ProcessConfig) -> None:

@@ -86,8 +86,10 @@ class Checkpoints(UsageStore):
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool, is_refund: bool = False) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
+        if (job := entry.owner) is not None and job.exit_status is None:
+            self.save(job, is_reservation=is_reservation, is_refund=is_refund)
         if (batch := entry.config.cluster_batch) and not entry.config.home_node:
-            bill = total(entry.worst_case)
+            bill = total(entry.worst_case + entry.sandboxes.bill(is_worst_case=True).models)
             used = CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd)
             self.on_charged(batch, entry.name, str(entry.number), used)
         is_limited = self._is_limited(entry)
@@ -114,7 +116,7 @@ class Checkpoints(UsageStore):
 
         Commits the database if needed. Replicated usage must also be confirmed by the cluster.
         """
-        replica = self._replicas.get(entry.number)
+        replica = self._replicas.get((entry.owner or entry).number)
         if replica is not None and replica.confirmed < replica.required:
             return False
         return not self._is_limited(entry) or self._engine.commit()
@@ -152,7 +154,7 @@ class Checkpoints(UsageStore):
         replica = self._replicas.setdefault(entry.number, _Replica(first))
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
-        usage = entry.prior.plus(entry.local_uj + self._unreported_uj(entry), entry.worst_case)
+        usage = entry.worst_usage.plus(self._unreported_uj(entry), ())
         if is_required:
             replica.required = replica.sent
         awaits_ledger = replica.confirmed < replica.required and not entry.config.home_account
@@ -170,7 +172,7 @@ class Checkpoints(UsageStore):
         max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
         if entry.gpu is not None:
             max_uj += entry.gpu.limit_mw * 1_000 * UNREPORTED_S
-        usage = entry.prior.plus(entry.local_uj, entry.worst_case)
+        usage = entry.worst_usage
         ledger, balance = self._engine.economy.ledger, entry.funds.full_credits
         if entry.placed:  # A job can be paused before it is funded.
             balance = ledger.statement(entry.pid).balance
@@ -178,6 +180,7 @@ class Checkpoints(UsageStore):
 
     def _is_limited(self, entry: ProcessEntry) -> bool:
         """Returns whether the process's model calls count against a limit, budget or grant."""
+        entry = entry.owner or entry
         config, ledger = entry.config, self._engine.economy.ledger
         is_paid = entry.calls is not None and entry.calls.energy.is_paid
         is_limited = config.has_lifetime_limit or ledger.has_daily_limit(config.account)

@@ -54,6 +54,8 @@ class VmSuspender:
         """
         if (vm := entry.vm) is None:
             raise suspend_error(entry, "it is not a VM")
+        if entry.sandboxes.active:
+            raise suspend_error(entry, "its sandboxes cannot move with it")
         if entry.is_attached:
             raise suspend_error(entry, "a client is attached to its standard input")
 

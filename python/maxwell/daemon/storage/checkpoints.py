@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.engine.core.vm_status import Continuation
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
-from maxwell.records.job_usage import NO_USAGE
+from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -115,9 +115,21 @@ def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> Proces
         born_ns=record.born_ns - (earlier.died_ns - earlier.born_ns),
         models=NO_USAGE.plus(0, (*earlier.models, *record.models)).models,
         prior=earlier.prior,
+        sandboxes=record.sandboxes.plus(earlier.sandboxes or NO_SANDBOXES)
+        if record.sandboxes
+        else earlier.sandboxes,
         conversations=earlier.conversations or record.conversations,
         replies=earlier.replies if record.replies is None else record.replies.plus(earlier.replies),
     )
+
+
+def with_sandboxes(record: ProcessRecord) -> ProcessRecord:
+    """Returns a record that counts the usage of its sandboxes as its own."""
+    if (bill := record.sandboxes) is None:
+        return record
+    names = "energy_uj", "paid_credits", "request_credits", "cpu_ns", "models"
+    sums = {name: getattr(record, name) + getattr(bill, name) for name in names}
+    return replace(record, **sums, sandboxes=None)
 
 
 def continuation_of(entry: ProcessEntry) -> Continuation:

@@ -17,7 +17,7 @@ from maxwell.api.abridged_text import (
 )
 from maxwell.api.models import Network, Process, PublishedPort, Sandbox
 from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
-from maxwell.daemon.storage.checkpoints import total_record
+from maxwell.daemon.storage.checkpoints import total_record, with_sandboxes
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
@@ -80,7 +80,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
     config, view, slot = entry.config, entry.view(), entry.slot
     what, quoted = command_line(config, bytes_max)
     seconds = view.bankrupt_in_s
-    now_ns, usage = entry.seen_ns, entry.usage
+    now_ns, usage, sandboxes = entry.seen_ns, entry.usage, entry.sandboxes.bill()
     status = Process(
         name=config.name,
         pid=entry.number,
@@ -92,9 +92,9 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.exit_status is None else 0,
-        paid_credits=view.paid_credits + entry.remote_call_credits,
+        paid_credits=view.paid_credits + entry.remote_call_credits + sandboxes.paid_credits,
         earned_credits=view.earned_credits,
-        energy_uj=view.energy_uj,
+        energy_uj=view.energy_uj + sandboxes.energy_uj,
         power_mw=view.power_mw,
         # Prefer the configured bid: the cell applies a new one only when it next runs.
         bid_ppm=config.bid_ppm or view.bid_ppm,
@@ -143,6 +143,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
             status = replace(status, vm_state=vm.state, checkpoint_bytes=vm.checkpoint_bytes)
     if (earlier := entry.earlier_usage) is None:
         return status
+    earlier = with_sandboxes(earlier)
     return replace(
         status,
         age_ms=status.age_ms + (earlier.died_ns - earlier.born_ns) // 1_000_000,
@@ -166,6 +167,8 @@ def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
         disk_max_bytes=config.disk_max_bytes,
         allow_hosts=config.allow_hosts,
         network=Network(allow_out=sandbox.allow_out, deny_out=sandbox.deny_out),
+        owner=sandbox.owner,
+        stays=sandbox.stays,
     )
 
 

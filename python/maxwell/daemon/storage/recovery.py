@@ -345,6 +345,7 @@ def _exit_record(
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
     entry.returned_credits, entry.stake_lost_credits = returned, lease.lease.stakes_lost
     entry.prior, entry.models = row.prior, row.models
+    entry.sandboxes.closed = row.sandboxes
     entry.request_credits = lease.lease.requests_paid
     entry.inference_uj = lease.lease.host_burned
     entry.inference_premium = lease.lease.host_premium

@@ -35,7 +35,7 @@ from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.gpu_bill import GpuBill
-from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE, JobUsage, SandboxBill
 from maxwell.records.ledger_types import Lease, LedgerCounters
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Role
@@ -120,6 +120,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """The host port that each published port had last."""
     epoch: int = 0
     """The cluster lease of an attempt. After a restart, it runs only if the cluster confirms it."""
+    sandboxes: SandboxBill = NO_SANDBOXES
+    """Their usage since the latest restart, counted like `models`."""
 
     @property
     def judged_exit(self) -> ExitStatus | None:
@@ -305,6 +307,9 @@ class PersistentState:
             is_attached=entry.is_attached,
             prior=entry.prior if entry.exit_status is None else entry.usage,
             models=entry.worst_case if entry.exit_status is None else (),
+            sandboxes=NO_SANDBOXES
+            if entry.exit_status
+            else entry.sandboxes.bill(is_worst_case=True),
             replicates_usage=entry.replicates_usage,
             continuation=entry.continuation,
             ports=entry.last_ports,

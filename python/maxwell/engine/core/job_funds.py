@@ -150,6 +150,7 @@ class JobFunds:
         if limit_uj is None:
             return None
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.outside_purse
+        limit_uj -= self._entry.sandboxes.bill(is_worst_case=True).used_uj
         return limit_uj - self._entry.prior.used_uj - self.received_credits(ledger) - calls_uj
 
     def refill_max(self, ledger: Ledger) -> int | None:
@@ -167,11 +168,15 @@ class JobFunds:
         A job that is paid from another node may use only what that node has reserved for it. While
         that node is silent, this one advances the rent, so that the job can wait.
         """
+        if (job := self._entry.owner) and (shared_uj := job.config.reserved_uj) is not None:
+            left = shared_uj - job.carried_uj - job.paid_credits - job.sandboxes.bill().paid_credits
+            return min(credits, max(0, left))
         reserved_uj = self._entry.config.reserved_uj
         if reserved_uj is None:
             return credits
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.account_paid
         reserved_uj -= self._entry.carried_uj if self._entry.judged_exit else 0
+        reserved_uj -= self._entry.sandboxes.bill().paid_credits
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
         if self.may_reserve_more and (slot := self._entry.slot) and self.is_low(slot):
             left = max(left, RENT_S_MIN * rent_per_second(slot.memory_bytes) - slot.purse)

@@ -77,6 +77,8 @@ def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
             f"used {format_energy(used_uj)} of its default budget of "
             f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
         )
+    if (sandbox := entry.config.sandbox) and (sandbox.owner or sandbox.stays):
+        return None  # Its calls are refused, but its files are still needed.
     return None if entry.calls is None else entry.calls.stop_status(now_ns)
 
 

@@ -19,6 +19,12 @@ _INTERRUPTIONS: Final = {129: "SIGHUP", 130: "SIGINT", 137: "SIGKILL", 143: "SIG
 """A shell's codes for signals from outside. A crash of the code under test is a wrong answer."""
 
 
+def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
+    """Returns whether a judge will continue a job that has ended with `status`."""
+    is_due = entry.config.judge and entry.judged_exit is None and entry.kill_reason is None
+    return bool(is_due) and status.cause in _JUDGED_CAUSES
+
+
 def apply_judge(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     """Returns the exit status of a job or of its judge, and sets `awaits_judge`."""
     if not entry.config.judge:

@@ -26,7 +26,7 @@ from maxwell.gateway.engine.funds.concurrent_shares import fits
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 from maxwell.gateway.engine.handle import Gateway
 from maxwell.gateway.shared.environment import without_keys
-from maxwell.market.payer_limits import LedgerLimits, RemoteLimits
+from maxwell.market.payer_limits import LedgerLimits, PayerLimits, RemoteLimits
 from maxwell.observe.status_text import AWAITING_REPLIES
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.limit_pairs import mismatch_warnings
@@ -136,12 +136,9 @@ class ModelCalls(PurseOwner):
             is_paid=self._has_energy_grant or has_budget or runs_models,
             uses_account=context.mode != "command",
         )
-        limits = (
-            RemoteLimits(is_limited=config.has_home_limit)
-            if config.home_account
-            else LedgerLimits(ledger, config.account, config.batch_name)
-        )
-        self.dollars: Final = CallDollars(ledger, entry, limits)
+        self.dollars: Final = CallDollars(ledger, entry, self._payer_limits())
+        self._job_number = (entry.owner or entry).number
+        self._has_stale_queues = False
         self._payer: RemotePayer | None = None
         self._requires_price = self.dollars.ceiling is not None
         """Whether the gateway refuses unpriced models, which is decided when the command starts."""
@@ -180,6 +177,18 @@ class ModelCalls(PurseOwner):
         self._is_expected = config.limits_cost or bool(config.model_servers) or runs_models
         self._is_closed = False
 
+    def _payer_limits(self) -> PayerLimits:
+        config = (self._entry.owner or self._entry).config
+        if config.home_account:
+            return RemoteLimits(is_limited=config.has_home_limit)
+        return LedgerLimits(self._context.ledger, config.account, config.batch_name)
+
+    @property
+    def committed_microusd(self) -> int:
+        """The dollars that calls have spent or reserved."""
+        billed = sum(model.cost_microusd for model in self._entry.models)
+        return self.dollars.reserved + max(self.dollars.spent, billed)
+
     @property
     def reserved_microusd(self) -> int:
         return self.dollars.reserved
@@ -217,15 +226,45 @@ class ModelCalls(PurseOwner):
         reserve_ppm, wake = scheduler.rates.terms.reserve_ppm, partial(context.wake, self._entry)
         bids = CallBids(self._entry, context.economy, self.energy, reserve_ppm, wake)
         self.gateway.schedule(scheduler.rates, bids)
+        self._join_queues()
+        self._join_payer()
+
+    def on_owner_changed(self) -> None:
+        """Moves a sandbox, which has no call in flight, to the limits of another job or of none."""
+        if (number := (self._entry.owner or self._entry).number) == self._job_number:
+            return  # A judge continues its job.
+        self._job_number, self._has_stale_queues = number, True
+        self.dollars.limits.reserve(-self.dollars.reserved)
+        self.dollars.limits = self._payer_limits()
+        self.dollars.limits.reserve(self.dollars.reserved)
+        if self._payer is not None:
+            self._payer.close()
+            self._payer = self.gateway.calls.approvals = None
+        self._join_payer()
+        self.on_served()
+
+    def _join_queues(self) -> None:
+        self._leave_queues()
+        scheduler = self._context.scheduler
         self.shared_limits = self.energy.join_limits(scheduler) + self.dollars.join_limits(
             scheduler
         )
+
+    def _leave_queues(self) -> None:
+        for member in self.shared_limits:
+            member.close()
+            self._context.scheduler.forget_if_unused(member.limit)
+        self.shared_limits, self._has_stale_queues = (), False
+
+    def _join_payer(self) -> None:
+        if self._entry.config.sandbox and self._entry.owner is None:
+            return
         if self._entry.config.home_share and isinstance(
             limits := self.dollars.limits, RemoteLimits
         ):
             funds = self.energy, self.dollars, limits
             self._payer = RemotePayer(
-                scheduler.reports, self._entry, self.gateway, funds, self._warn
+                self._context.scheduler.reports, self._entry, self.gateway, funds, self._warn
             )
 
     def prepare(self, now_ns: int) -> None:
@@ -238,11 +277,12 @@ class ModelCalls(PurseOwner):
 
     def requires_energy(self) -> bool:
         """Returns whether `energy_max` or a grant limits the energy of calls."""
-        return self._has_energy_grant or self._entry.config.energy_max_uj is not None
+        job = self._entry.owner or self._entry
+        return self._has_energy_grant or job.config.energy_max_uj is not None
 
     def own_room(self) -> Funds:
         """Returns what `energy_max` and `spend_max` still allow."""
-        return self.energy.rooms().limit, self.dollars.rooms().limit
+        return self.energy.rooms().limit, self.dollars.own_room
 
     def on_sub_budget(self, energy_uj: int | None, cost_microusd: int | None) -> None:
         """Warns once about sub-budgets whose energy would end long before their dollars."""
@@ -253,6 +293,8 @@ class ModelCalls(PurseOwner):
         """Has the scheduler retry the calls that wait."""
         context, entry, calls = self._context, self._entry, self.gateway.calls
         context.scheduler.track(self.gateway)
+        if self._has_stale_queues and not (calls.is_waiting or calls.in_flight):
+            self._join_queues()
         if entry.config.deadline_ns is not None or context.mode != "node":
             is_held = bool(calls.is_waiting or entry.call_wait) and not calls.in_flight
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
@@ -280,6 +322,8 @@ class ModelCalls(PurseOwner):
         """Returns the error message for the client of a refused call."""
         if overrun := self.overrun_status:
             return f"the run's budget allows no further calls after an {overrun.reason}"
+        if self.dollars.lacks_job:
+            return "the sandbox's job has ended; connect to it from a job that has its providers"
         if refused.purse or self.refusal is None:
             return super().explain(refused)
         return self.refusal.message
@@ -358,7 +402,7 @@ class ModelCalls(PurseOwner):
 
     def on_success(self) -> None:
         """Warns if a command that has exited with 0 had calls refused."""
-        if text := success_warning(self._entry.models):
+        if text := success_warning(self._entry.models + self._entry.sandboxes.bill().models):
             self._entry.warnings.append(text)
             if self._context.mode == "command":  # Its other warnings are already in the report.
                 self._context.journal.warn(self._context.now_ns, text)
@@ -370,10 +414,7 @@ class ModelCalls(PurseOwner):
         self._is_closed = True
         self.gateway.close(may_wait=self._context.mode == "command")
         self._conversation_bills.close()
-        for member in self.shared_limits:
-            member.close()
-            self._context.scheduler.forget_if_unused(member.limit)
-        self.shared_limits = ()
+        self._leave_queues()
         self._monitor.set_pause(None)
         if self._payer is not None:
             self._payer.close()
@@ -498,7 +539,12 @@ class ModelCalls(PurseOwner):
         rooms = self.energy.rooms(), self.dollars.rooms()
         daily = self.dollars.limits.describe(self.dollars.blocker(step.amount.cost_microusd))
         self.refusal = refused_call(
-            self._entry, step, *rooms, self._context.mode, daily, advised=self._advised
+            self._entry.owner or self._entry,
+            step,
+            *rooms,
+            self._context.mode,
+            daily,
+            advised=self._advised,
         )
         if self._monitor.loop is not None and not daily:
             self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import partial, reduce
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
 from msgspec.structs import replace
 
@@ -113,14 +113,42 @@ class CallDollars(_CallFunds):
     def __init__(self, ledger: Ledger, entry: ProcessEntry, limits: PayerLimits) -> None:
         super().__init__(ledger, entry)
         self._prior_microusd = total(entry.prior.models).cost_microusd
-        self.limits: Final = limits
+        self.limits = limits
         self._grants: list[LimitMember] = []
+        self._job: LimitMember | None = None
 
     def rooms(self) -> Room:
         """Returns the micro-dollars that a call may reserve."""
-        limit = self._entry.config.spend_max_microusd  # The operator can raise it.
-        own = None if limit is None else limit - self._prior_microusd - self.reserved - self.spent
-        return Room(own, reduce(_smaller, self.limits.remaining_microusd().values(), None))
+        entry = self._entry
+        if (own := entry.config.spend_max_microusd) is not None:  # The operator can raise it.
+            own -= self._prior_microusd + self.reserved + self.spent
+            own -= entry.sandboxes.committed_microusd
+        if entry.owner is not None:
+            own = _smaller(own, self._shared_room())
+        payer = reduce(_smaller, self.limits.remaining_microusd().values(), None)
+        return Room(0 if self.lacks_job else own, payer)
+
+    @property
+    def lacks_job(self) -> bool:
+        """Whether this is a sandbox whose calls no job would pay for."""
+        if (sandbox := self._entry.config.sandbox) is None:
+            return False
+        job = self._entry.owner
+        return not sandbox.may_call_models or (job.awaits_sandboxes if job else bool(sandbox.owner))
+
+    def _shared_room(self) -> int | None:
+        """Returns the rest of a job's `spend_max` while it shares that limit with sandboxes."""
+        job = self._entry.owner or self._entry
+        if (limit := job.config.spend_max_microusd) is None or not job.sandboxes.active:
+            return None
+        limit -= total(job.prior.models).cost_microusd + job.sandboxes.committed_microusd
+        return limit - (0 if job.calls is None else job.calls.committed_microusd)
+
+    @property
+    def own_room(self) -> int | None:
+        """The room under `spend_max`, once the calls of the job's other processes have ended."""
+        room, job = self.rooms().limit, None if self.lacks_job else self._job
+        return room if room is None or job is None else room + job.held_elsewhere
 
     @property
     def has_daily_limit(self) -> bool:
@@ -146,6 +174,11 @@ class CallDollars(_CallFunds):
             for name, remaining in self.limits.queues().items()
         ]
         self._grants = [one for one in members if one.limit.name in self._ledger.grants]
+        job, self._job = self._entry.owner or self._entry, None
+        if job.extend_launch and job.config.spend_max_microusd is not None:
+            limit = scheduler.limit(f"{job.number}/job", COST)
+            self._job = LimitMember.of_dollars(limit, self._shared_room)
+            members.append(self._job)
         return members
 
     @property
@@ -210,7 +243,9 @@ class CallEnergy(_CallFunds):
         super().__init__(ledger, entry)
         self._purse = purse
         self._uses_account = uses_account
-        self._is_remote = bool(entry.config.home_share)
+        self._is_remote = bool(
+            entry.config.home_share or (entry.config.sandbox and entry.config.home_node)
+        )
         self._ceiling_credits = 0
         self.is_paid = is_paid
         self.account_paid = 0
@@ -260,10 +295,13 @@ class CallEnergy(_CallFunds):
 
     def _rooms(self, *, keeps_reserves: bool) -> Room:
         limit_uj = self._entry.config.energy_max_uj
-        if limit_uj is None and not self.is_paid:
-            return Room(None, None)
-        self._purse.settle(self._entry)
         limit = payer = None
+        if (job := self._entry.owner) and (job_uj := job.config.energy_max_uj) is not None:
+            limit = job_uj - job.worst_usage.used_uj
+            limit -= job.funds.shutdown_reserve(job_uj) if keeps_reserves else 0
+        if limit_uj is None and not self.is_paid:
+            return Room(limit, None)
+        self._purse.settle(self._entry)
         if limit_uj is not None:
             limit = (self._entry.funds.headroom(self._ledger) or 0) + self._in_purse(False)
             limit -= self._entry.funds.shutdown_reserve(limit_uj) if keeps_reserves else 0

@@ -1,6 +1,7 @@
 """Delays the exit of a job until the replies to its last model calls have shown their cost.
 
 Its processes are gone by then, and it pays no rent. The gateway gives up on a silent provider.
+The exit waits in the same way for the job's sandboxes to end.
 """
 
 from __future__ import annotations
@@ -26,36 +27,42 @@ class LastReplies:
 
     def __init__(self, process: GatewayProcess) -> None:
         self._process = process
-        self._exits: dict[CallAccount, Callable[[], None]] = {}
+        self._exits: dict[ProcessEntry, Callable[[], None]] = {}
         self._is_skipped = False
 
     @property
     def is_waiting(self) -> bool:
-        return bool(self._exits)
+        return any(calls.gateway.in_flight for calls in self._calls)
+
+    @property
+    def _calls(self) -> list[CallAccount]:
+        return [entry.calls for entry in self._exits if entry.calls is not None]
 
     def defer(self, entry: ProcessEntry, record_exit: Callable[[], None]) -> bool:
         """Ends a job's calls. If any remain, returns True and has `poll` call `record_exit`."""
-        if (calls := entry.calls) is None:
-            return False
-        calls.gateway.stop()
-        if calls.gateway.in_flight:
-            calls.hold.expire()
+        if (calls := entry.calls) is not None:
+            calls.gateway.stop()
+        if entry.awaits_sandboxes or (calls and calls.gateway.in_flight):
+            if calls is not None:
+                calls.hold.expire()
             entry.awaits_replies = entry.is_stopping = True
-            self._exits[calls] = record_exit
+            self._exits[entry] = record_exit
         return entry.awaits_replies
 
     def skip(self) -> bool:
         """Stops waiting for good; returns whether that ends a wait. Safe in a signal handler."""
         ends_wait = self.is_waiting and not self._is_skipped
-        self._is_skipped |= ends_wait
+        self._is_skipped |= bool(self._exits)
         return ends_wait
 
     def poll(self) -> None:
         """Records the exits of the jobs whose calls are settled."""
-        for calls in list(self._exits):
-            gateway = calls.gateway
-            if not gateway.in_flight or (self._is_skipped and gateway.stop(reads_replies=False)):
-                self._exits.pop(calls)()
+        for entry in list(self._exits):
+            if entry.awaits_sandboxes and entry.sandboxes.active and not self._is_skipped:
+                continue
+            busy = entry.calls.gateway if entry.calls and entry.calls.gateway.in_flight else None
+            if busy is None or (self._is_skipped and busy.stop(reads_replies=False)):
+                self._exits.pop(entry)()
 
     def wait(
         self, announce: Callable[[str], None], is_cancelled: Callable[[], bool] = bool
@@ -76,8 +83,8 @@ class LastReplies:
     @property
     def notice(self) -> str:
         """Says what is awaited, and what it costs not to wait."""
-        count = format_count(sum(calls.gateway.in_flight for calls in self._exits), "model call")
-        reserved = sum(calls.reserved_microusd for calls in self._exits)
+        count = format_count(sum(calls.gateway.in_flight for calls in self._calls), "model call")
+        reserved = sum(calls.reserved_microusd for calls in self._calls)
         return (
             f"waiting for the provider to finish {count}, to bill the true cost; Ctrl-C skips the "
             f"wait and bills the worst case{f' ({format_cost(reserved)})' if reserved else ''}"

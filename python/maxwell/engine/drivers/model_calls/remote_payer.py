@@ -88,6 +88,12 @@ class RemotePayer:
         self._job_credits = unpaid_credits(job.models, job.request_credits) if job else 0
         self._version += bool(job) << 31
         self._limits.reserve(total(self._job_models).cost_microusd)
+        self._config = (entry.owner or entry).config
+        self._share = self._config.home_share
+        if entry.owner is not None:  # A sandbox reports only the calls that it makes from now on.
+            self._share += f"/{entry.number}"
+            self._job_models = tuple(model.negated() for model in entry.models)
+            self._job_credits = -self._energy.outside_spent
         self._sent: CallReport | None = None
         self._is_changed = False
         self._due_ns: int | None = None
@@ -112,13 +118,13 @@ class RemotePayer:
 
     def _report(self) -> CallReport:
         self._version += 1
-        config, energy = self._entry.config, self._energy
+        config, energy = self._config, self._energy
         bill = total((*self._job_models, *self._entry.models))
         credits = self._job_credits + energy.outside_spent
         held = Amount(energy.outside_purse - energy.outside_spent, self._dollars.reserved)
         asks = tuple(self._approvals.asked.values())
         return CallReport(
-            share=config.home_share,
+            share=self._share,
             version=self._version,
             batch=config.cluster_batch,
             job=config.name,

@@ -84,9 +84,9 @@ def open_services(
     Raises:
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
-    network = _network_policy(entry.config, environ, entry.proxy_link, entry.pid)
+    network = _network_policy(entry.launch_config, environ, entry.proxy_link, entry.pid)
     if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
-        passed = confinement.env if confinement is not None and network is not None else ()
+        passed = confinement.env if confinement is not None and entry.config.allow_hosts else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
     if entry.config.publish and entry.calls is not None and (address := entry.calls.address):
         _check_published(entry.config, network, address.port)

@@ -1,0 +1,60 @@
+"""Adds the usage of a job's sandboxes to its bill and limits.
+
+A sandbox remains a process with its own balance and receipts, so accounts count its usage once.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.records.job_usage import NO_SANDBOXES, SandboxBill
+from maxwell.records.model_bill import total
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process_state import ProcessEntry
+
+
+class OwnedSandboxes:
+    """The sandboxes of one process.
+
+    Attributes:
+        active: what each of them had used before it became the process's.
+        closed: the bill of those that have ended or left.
+    """
+
+    def __init__(self) -> None:
+        self.active: Final[dict[ProcessEntry, SandboxBill]] = {}
+        self.closed = NO_SANDBOXES
+
+    def add(self, sandbox: ProcessEntry) -> None:
+        self.active[sandbox] = _bill_of(sandbox)
+
+    def remove(self, sandbox: ProcessEntry) -> None:
+        self.closed = self.closed.plus(_bill_of(sandbox).plus(self.active.pop(sandbox), -1))
+
+    def bill(self, *, is_worst_case: bool = False) -> SandboxBill:
+        """Returns the usage so far; see `ProcessEntry.worst_case`."""
+        bill = self.closed
+        for sandbox, before in self.active.items():
+            bill = bill.plus(_bill_of(sandbox, is_worst_case).plus(before, -1))
+        return bill
+
+    @property
+    def committed_microusd(self) -> int:
+        """The dollars that their model calls have spent or reserved."""
+        return sum(model.cost_microusd for model in self.closed.models) + sum(
+            sandbox.calls.committed_microusd - total(before.models).cost_microusd
+            for sandbox, before in self.active.items()
+            if sandbox.calls is not None
+        )
+
+
+def _bill_of(entry: ProcessEntry, is_worst_case: bool = False) -> SandboxBill:
+    return SandboxBill(
+        local_uj=entry.local_uj,
+        energy_uj=entry.energy_uj,
+        paid_credits=entry.paid_credits,
+        request_credits=entry.request_credits,
+        cpu_ns=0 if entry.slot is None else entry.slot.cpu_ns,
+        models=entry.worst_case if is_worst_case else entry.models,
+    )
