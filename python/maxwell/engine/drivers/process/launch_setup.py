@@ -179,6 +179,8 @@ def _network_policy(
     advice = "the node needs `maxwell up --tenant-host {0}`"
     if spec.sandbox is None:
         advice = f"{advice}, and the job --allow-host" if spec.is_tenant else ""
+    elif spec.sandbox.owner:
+        advice += ", and the sandbox's job --allow-host if it is confined"
     return NetworkPolicy(spec.allow_hosts, environ, advice, (link, pid, spec.sandbox is not None))
 
 
