@@ -19,7 +19,15 @@ if [ -n "${BASH_VERSION-}" ] && [ -r /proc/$$/environ ]; then
     done </proc/$$/environ
     unset maxwell_entry
 fi
+# pip puts a user's scripts here, possibly later in this shell.
+case :$PATH: in
+    *":${HOME-}/.local/bin:"*) ;;
+    *) [ "${HOME:-/root}" = /root ] || PATH=$HOME/.local/bin:$PATH ;;
+esac
 "#;
+/// The proxy is the only way to the network, so sudo must pass on its variables.
+const KEEP_VARIABLES: &str = "Defaults env_keep += \"http_proxy https_proxy no_proxy HTTP_PROXY \
+    HTTPS_PROXY NO_PROXY PIP_* DEBIAN_FRONTEND\"";
 
 /// A file in the format of `/etc/passwd` or `/etc/group`.
 pub(crate) struct Table(String);
@@ -104,13 +112,14 @@ fn parse_id(text: &str) -> Option<u32> {
 }
 
 /// The `add-user` role: creates a user unless it exists, and lets it use sudo without a password.
-/// It also makes login shells keep their `PATH`.
+/// It also makes login shells keep their `PATH`, and add the user's own scripts to it.
 pub(crate) fn add_user(name: &str) -> io::Result<()> {
     create_user(name)?;
     // `/etc/sudoers` belongs to sudo's package, whose installation would stop at a foreign one.
     let rule = Path::new("/etc/sudoers.d").join(format!("maxwell-{name}"));
     fs::create_dir_all("/etc/sudoers.d")?;
-    fs::write(&rule, format!("\"{name}\" ALL=(ALL:ALL) NOPASSWD: ALL\n")).map_err(at(&rule))?;
+    let text = format!("{KEEP_VARIABLES}\n\"{name}\" ALL=(ALL:ALL) NOPASSWD: ALL\n");
+    fs::write(&rule, text).map_err(at(&rule))?;
     fs::set_permissions(&rule, Permissions::from_mode(0o440))?;
     fs::create_dir_all("/etc/profile.d")?;
     fs::write(PROFILE, KEEP_PATH).map_err(at(Path::new(PROFILE)))

@@ -11,6 +11,7 @@ from maxwell.vm.images.build import ESSENTIAL_PACKAGES, GUEST_PACKAGES
 from vm.images.samples import write_package_index
 
 MIRROR = Path(__file__).resolve().parents[3] / "build/debian-mirror"
+PACKAGES = (*GUEST_PACKAGES, "jq", "openssh-server")
 
 
 def main() -> None:
@@ -18,12 +19,12 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=MIRROR.parent) as directory:
         apt = Apt(Path(directory))
         apt.update()
-        packages = [*ESSENTIAL_PACKAGES, *GUEST_PACKAGES, "jq"]
+        packages = [*ESSENTIAL_PACKAGES, *PACKAGES]
         archives = apt.download_with_dependencies(packages)[0].parent
         write_package_index(archives)
         shutil.rmtree(MIRROR, ignore_errors=True)
         archives.rename(MIRROR)
 
 
-if __name__ == "__main__" and not all(any(MIRROR.glob(f"{x}_*")) for x in GUEST_PACKAGES):
+if __name__ == "__main__" and not all(any(MIRROR.glob(f"{x}_*")) for x in PACKAGES):
     main()

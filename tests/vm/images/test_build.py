@@ -204,6 +204,9 @@ def test_default_image_contents(tmp_path: Path) -> None:
         git init /tmp/repository; pip config list | grep global.break-system-packages
         python -c 'import ensurepip, venv; assert ensurepip.version()'
         curl --version; awk 'BEGIN {}'; ps; getent hosts localhost
+        git -C /tmp/repository commit --allow-empty -m first; patch --version; visudo -c
+        https_proxy=x ssh -G example | grep ^proxycommand
+        test -z "$(ssh -G example | grep ^proxycommand)"
         test -z "$(dpkg --audit)"
         python -vc 'import asyncio, json, sqlite3, ssl, urllib.request' 2>/tmp/imports
         grep -q "code object from .*asyncio.*pyc" /tmp/imports
@@ -224,7 +227,7 @@ def test_builtin_image_programs(name: str) -> None:
     assert (ipython is None) == (name == "default")
 
 
-@pytest.mark.parametrize("name", ["default", "code-interpreter-v1"])
+@pytest.mark.parametrize("name", ["default", "code-interpreter-v1", "coding-v1"])
 @pytest.mark.usefixtures("store")
 def test_builtin_images_are_built_once(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     builds = []

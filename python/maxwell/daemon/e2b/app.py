@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from starlette.datastructures import Headers
+from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match, Route
@@ -16,8 +18,9 @@ from maxwell.daemon.e2b.builds import Builds
 from maxwell.daemon.e2b.callers import Callers
 from maxwell.daemon.e2b.control import SandboxControl
 from maxwell.daemon.e2b.creation import SandboxFactory
-from maxwell.daemon.e2b.errors import as_e2b_error, invalid, unsupported
-from maxwell.daemon.e2b.guest_router import GuestRouter, target_of
+from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
+from maxwell.daemon.e2b.guest_router import GUEST_PORT, GuestRouter, target_of
+from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT
 from maxwell.daemon.e2b.node_calls import NodeCalls
 from maxwell.daemon.e2b.snapshots import SnapshotControl
 from maxwell.daemon.e2b.template_control import TemplateControl
@@ -69,6 +72,10 @@ class E2bApp:
             for control in controls
             for method, path, handler in control.routes
         ]
+        # Any page may call, because requests carry their own key or token, and no cookies.
+        self._serve_any_origin = CORSMiddleware(
+            self._serve, ["*"], allow_methods=["*"], allow_headers=["*"], expose_headers=["*"]
+        )
         self.websocket_protocol: Final = tunnel_protocol(self._route_websocket)
 
     async def prepare(self) -> None:
@@ -76,6 +83,10 @@ class E2bApp:
         await self._templates.prepare()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        serve = self._serve if _is_for_own_server(scope) else self._serve_any_origin
+        await serve(scope, receive, send)
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         has_started = False
 
         async def begin(message: Message) -> None:
@@ -114,6 +125,14 @@ class E2bApp:
     async def _route_websocket(self, scope: Scope) -> tuple[Sandbox, int]:
         _check_transport(scope)
         return await self._guests.open_port(Headers(scope=scope))
+
+
+def _is_for_own_server(scope: Scope) -> bool:
+    """Returns whether a sandbox's own server answers, which decides on origins itself."""
+    with suppress(E2bError):
+        if target := target_of(Headers(scope=scope)):
+            return target[1] not in {GUEST_PORT, INTERPRETER_PORT}
+    return False
 
 
 def _check_transport(scope: Scope) -> None:

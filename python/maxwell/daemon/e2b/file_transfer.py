@@ -6,13 +6,16 @@ import hashlib
 import hmac
 import posixpath
 from base64 import b64encode
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from starlette.responses import Response
 
 from maxwell.api.file_models import FileEntry
+from maxwell.daemon.e2b.download_conditions import Selection, select
 from maxwell.daemon.e2b.errors import E2bError, invalid
 from maxwell.daemon.e2b.filesystem import METADATA_PREFIX, metadata_of
 from maxwell.daemon.e2b.guest_commands import guest_path
@@ -24,13 +27,18 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from starlette.requests import Request
-    from starlette.responses import Response
 
     from maxwell.daemon.e2b.connect_rpc import Call
     from maxwell.daemon.e2b.sandbox import Sandbox
     from maxwell.daemon.http.internal_request import InternalRequest
 
 _METADATA_HEADER: Final = "x-metadata-"
+_DOWNLOAD_HEADERS: Final = {
+    "cache-control": "no-store",
+    "content-disposition": "attachment",
+    "x-content-type-options": "nosniff",
+}
+"""All sandboxes share this origin, so a browser must not render or cache their files."""
 
 
 def is_signed_for(request: Request, sandbox: Sandbox) -> bool:
@@ -55,17 +63,33 @@ async def download(call: Call) -> Response:
         "path": guest_path(sandbox, call.request.query_params.get("path", "")),
         "owner": call.user,
     }
+    status, headers, span = await _selection(call, query)
+    headers |= _DOWNLOAD_HEADERS
+    if span is not None and not span:
+        return Response(status_code=status, headers=headers)
     content = await sandbox.node.open("GET", f"{sandbox.path}/files/data", query=query)
 
     async def parts() -> AsyncIterator[bytes]:
-        while part := await content.read():
-            yield part
+        offset = 0
+        while (span is None or offset < span.stop) and (part := await content.read()):
+            yield part[max(span.start - offset, 0) : span.stop - offset] if span else part
+            offset += len(part)
 
     response = ClosingStreamingResponse(parts(), "application/octet-stream", content.close)
-    # All sandboxes share this origin, so a browser must not render their files.
-    response.headers["x-content-type-options"] = "nosniff"
-    response.headers["content-disposition"] = "attachment"
+    response.status_code = status
+    response.headers.update(headers)
     return response
+
+
+async def _selection(call: Call, query: dict[str, str]) -> Selection:
+    look_up = partial(call.sandbox.node.ask, list[FileEntry], "GET", f"{call.sandbox.path}/files")
+    with suppress(E2bError):  # Reading the file reports the error.
+        (entry,) = await look_up(query=query)
+        if entry.target_kind:
+            (entry,) = await look_up(query=query | {"path": entry.target})
+        if entry.kind == "file":
+            return select(call.request.headers, entry.size_bytes, entry.modified_ns)
+    return Selection(HTTPStatus.OK, {})
 
 
 async def upload(call: Call) -> Response:

@@ -22,6 +22,7 @@ from maxwell.vm.images.layering import require_layer_tools
 from maxwell.vm.images.names import parse_name
 from maxwell.vm.images.store import find_for_tenant, find_image, resolve_image
 from maxwell.vm.images.template_images import TemplateImages, remove_names, tags_of
+from maxwell.vm.images.upgrade import current_builtin, is_outdated
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -32,12 +33,13 @@ if TYPE_CHECKING:
 
 BASE: Final = "base"
 INTERPRETER: Final = "code-interpreter-v1"
+CODING: Final = "coding-v1"
 DEFAULT_USER: Final = "user"
 BUILD_WAIT_S: Final = 45
 """How long a request waits for a built-in image. SDKs give up after a minute."""
 TENANT_TEMPLATES_MAX: Final = 1_000
 """The number of a tenant's image names, of which each tag and recent build has one."""
-_BUILT_IN: Final = {BASE: "default", "default": "default", INTERPRETER: INTERPRETER}
+_BUILT_IN: Final = {BASE: "default", "default": "default", INTERPRETER: INTERPRETER, CODING: CODING}
 _E2B_IMAGES: Final = {"e2bdev/base": BASE, "e2bdev/code-interpreter": INTERPRETER}
 
 P = ParamSpec("P")
@@ -63,6 +65,7 @@ class TemplateStore:
     def __init__(self, settings: E2bSettings) -> None:
         self._settings = settings
         self._builds: dict[str, asyncio.Task[Image]] = {}
+        self._checked: set[str] = set()
         self._importing = asyncio.Lock()
         self._log = PreparationLog(is_quiet=settings.is_quiet)
 
@@ -107,9 +110,12 @@ class TemplateStore:
 
     async def find_image(self, text: str, grant_id: str) -> Image:
         """Returns a template's image, and waits for a built-in one; raises `E2bError`."""
-        if (image := await asyncio.to_thread(lookup, text, grant_id)) is not None:
-            return image
-        if built_in := built_in_name(text):
+        image, built_in = await asyncio.to_thread(lookup, text, grant_id), built_in_name(text)
+        if image is not None:
+            may_upgrade = built_in not in self._checked and parse_name(built_in) in image.names
+            if not (may_upgrade and await asyncio.to_thread(is_outdated, image)):
+                return image
+        if built_in:
             return await asyncio.shield(self._built_in(built_in))
         raise not_found(text)
 
@@ -122,7 +128,7 @@ class TemplateStore:
         if not name:
             raise E2bError(HTTPStatus.BAD_REQUEST, f"invalid image name {reference[:200]!r}")
         if (image := await asyncio.to_thread(lookup, name, grant_id)) is not None:
-            return image
+            return await self.find_image(name, grant_id) if built_in_name(name) else image
         repository = name.rpartition(":")[0]
         if built_in := _E2B_IMAGES.get(repository) or _BUILT_IN.get(repository):
             return await self.find_image(built_in, grant_id)
@@ -176,7 +182,9 @@ class TemplateStore:
     async def _prepare_built_in(self, name: str) -> Image:
         log = partial(self._log.step, _title(name))
         try:
-            image = await in_background(resolve_image, name, log)
+            resolve = resolve_image if name in self._checked else current_builtin
+            image = await in_background(lambda: resolve(name, log))
+            self._checked.add(name)  # An upgrade is tried once, because it can fail slowly.
             await self.boot(image, log)
         except MaxwellError as error:
             self._log.finish(_title(name), error.message)

@@ -133,6 +133,23 @@ class Apt:
         output = self._run(argv, f"look up {package}", check=False)
         return [x[1] for line in output if (x := re.fullmatch(r" +Depends: (\S+)", line))]
 
+    def provides(self, package: str, other: str) -> bool:
+        """Returns whether the preferred version of a package stands in for another package."""
+        argv = ["apt-cache", "show", "--no-all-versions", package]
+        found = stanzas("\n".join(self._run(argv, f"look up {package}", check=False)))
+        return any(other in package_names(fields.get("provides", "")) for fields in found)
+
+    def indexes_of(self, status: Path) -> list[dict[str, str]]:
+        """Describes the package lists of each archive that has a package in dpkg's status file."""
+        action = "list the package sources"
+        versions = {x["package"]: x["version"] for x in stanzas(status.read_text(errors="replace"))}
+        lines = "\n".join(self._run(["apt-cache", "madison", *versions], action))
+        offers = re.findall(r"(\S+) \| +(\S+) \| (\S+)", lines)
+        sites = {site for name, version, site in offers if versions.get(name) == version}
+        lines = "\n".join(self._run(["apt-get", "indextargets", "Identifier: Packages"], action))
+        indexes = stanzas(lines.replace("MetaKey:", "\nMetaKey:"))  # `_run` drops empty lines.
+        return [index for index in indexes if index.get("site") in sites]
+
     def download(self, packages: Sequence[str]) -> list[Path]:
         """Downloads packages without their dependencies."""
         self._get(["download", *packages])
@@ -184,6 +201,18 @@ class Apt:
             cwd=self.archives,
             environ={"APT_CONFIG": str(self._directory / "defaults.conf")},
         )
+
+
+def stanzas(text: str) -> list[dict[str, str]]:
+    """Parses Debian's control format. Field names become lowercase."""
+    blocks = re.sub(r"(?m)^#.*\n?", "", text).split("\n\n")
+    found = (re.findall(r"(?m)^([\w-]+):(.*(?:\n[ \t].*)*)", block) for block in blocks)
+    return [{name.lower(): value.strip() for name, value in fields} for fields in found if fields]
+
+
+def package_names(relations: str) -> list[str]:
+    """Returns the names in a field such as `Depends`, including all alternatives."""
+    return re.findall(r"(?:^|[,|])\s*([\w+.-]+)", relations)
 
 
 def _copy_sources(path: Path, destination: Path) -> None:

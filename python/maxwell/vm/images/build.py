@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.apt import Apt
+from maxwell.vm.images.apt_sources import source_files
 from maxwell.vm.images.chroot import run_in_tree
 from maxwell.vm.images.erofs import pack_image
+from maxwell.vm.images.guest_settings import GUEST_SETTINGS
 from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.kernel import KERNEL_VARIABLE, cached_kernel
-from maxwell.vm.images.names import INTERPRETER_NAME, require_name
+from maxwell.vm.images.names import CODING_NAME, INTERPRETER_NAME, require_name
 from maxwell.vm.images.pip import pip_install
 from maxwell.vm.images.process import BUILT_IMAGE_ENV
 from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
@@ -44,10 +46,12 @@ DEFAULT_PACKAGES: Final = (
     "netbase",
     "procps",
 )
-GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, "git", "python3-pip", "python3-venv", "sudo")
+_TOOLS: Final = ("apt", "git", "netcat-openbsd", "openssh-client", "patch", "sudo")
+GUEST_PACKAGES: Final = (*DEFAULT_PACKAGES, *_TOOLS, "python3-pip", "python3-venv")
 """The packages of every VM image. Node images share only `DEFAULT_PACKAGES`. Debian's scripts
 compile Python's standard library to bytecode."""
-_INTERPRETER_PACKAGES: Final = ("ipython", "matplotlib", "numpy", "pandas", "pillow")
+_CODING_PACKAGES: Final = ("build-essential", "nodejs", "npm", "pkg-config", "python3-dev", "unzip")
+INTERPRETER_PACKAGES: Final = ("ipython", "matplotlib", "numpy", "pandas", "pillow")
 """Installed with pip, because Debian's matplotlib depends on SciPy and a compiler."""
 _MATPLOTLIB_DIRECTORY: Final = "/var/cache/matplotlib"
 _PACKAGE: Final = re.compile(r"[a-z0-9][a-z0-9+.-]*[a-z0-9+]([=/][\w.+:~-]+)?", re.ASCII)
@@ -64,8 +68,9 @@ DPKG_OPTIONS: Final = (
     *(f"path-exclude=/{pattern}" for pattern in _EXCLUDED),
     "path-include=/usr/share/doc/*/copyright",
 )
+DPKG_SETTINGS: Final = "etc/dpkg/dpkg.cfg.d/maxwell"
 _CONFIGURATION: Final = {
-    "etc/dpkg/dpkg.cfg.d/maxwell": "".join(f"{option}\n" for option in DPKG_OPTIONS),
+    DPKG_SETTINGS: "".join(f"{option}\n" for option in DPKG_OPTIONS),
     # A guest's root file system is discarded on exit, so pip may install into it.
     "etc/pip.conf": "[global]\nbreak-system-packages = true\nroot-user-action = ignore\n"
     "disable-pip-version-check = true\n",
@@ -87,7 +92,8 @@ def build_image(
 ) -> Image:
     """Builds and stores an image of the host's distribution with Python, pip and git.
 
-    An image named `INTERPRETER_NAME` also gets IPython and libraries for data analysis.
+    An image named `INTERPRETER_NAME` also gets IPython and libraries for data analysis, and one
+    named `CODING_NAME` gets a compiler and Node.js.
 
     Args:
         packages: packages to install in addition to `GUEST_PACKAGES`.
@@ -99,9 +105,11 @@ def build_image(
     """
     names = [require_name(name) for name in names]
     check_build(packages)
+    if CODING_NAME in names:
+        packages = [*_CODING_PACKAGES, *packages]
     is_interpreter = INTERPRETER_NAME in names
     if is_interpreter:
-        pip_packages = [*_INTERPRETER_PACKAGES, *pip_packages]
+        pip_packages = [*INTERPRETER_PACKAGES, *pip_packages]
     with translate_os_errors("build the image"), staging_directory() as staging:
         root = staging / "root"
         _install_packages(staging, root, [*GUEST_PACKAGES, *packages], progress)
@@ -166,6 +174,8 @@ def _install_packages(
     progress("reading the package lists")
     apt = Apt(staging / "apt")
     apt.update()
+    if {"nodejs", "npm"} <= {*packages} and apt.provides("nodejs", "npm"):
+        packages = [name for name in packages if name != "npm"]  # NodeSource's conflicts with it.
     progress("downloading packages")
     essential = apt.download_with_dependencies(ESSENTIAL_PACKAGES)
     archives = apt.download_with_dependencies([*ESSENTIAL_PACKAGES, *packages])
@@ -190,7 +200,22 @@ def _install_packages(
     run_dpkg([*first, ["--force-depends", "--unpack", *files.values()], ["--configure", "-a"]])
     plan = apt.plan_installation(packages, root / "var/lib/dpkg/status")
     run_dpkg([*(["--no-triggers", *x] for x in plan), ["--configure", "-a"]])
+    settings = GUEST_SETTINGS | source_files(apt.indexes_of(root / "var/lib/dpkg/status"))
+    _configure(staging / "settings", root, settings)
     shutil.rmtree(staging / "apt")
+
+
+def _configure(directory: Path, root: Path, files: dict[str, bytes]) -> None:
+    """Copies files from inside the tree, where a package's symlink cannot lead to the host."""
+    for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content)
+    script = (
+        f"umask 022; cp -r --no-preserve=mode {_PACKAGE_MOUNT}/etc /; chmod 440 /etc/sudoers.d/*;"
+        f"echo debconf debconf/frontend select Noninteractive | debconf-set-selections; {_CLEAN_UP}"
+    )
+    options = ["--ro-bind", directory, _PACKAGE_MOUNT]
+    run_in_tree(root, ["sh", "-ec", script], "configure the image", options=options)
 
 
 def _bootstrap(root: Path, archives: Sequence[Path], progress: Progress) -> None:

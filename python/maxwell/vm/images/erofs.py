@@ -47,7 +47,7 @@ def pack_image(
     newest_s = _newest_file_time(root)
     _add_defaults(root)
     write_erofs(root, output, _UUID, newest_s)  # clamps the times of what was just created
-    append_metadata(output, Metadata(env=env, description=_distribution(root), config=config))
+    append_metadata(output, Metadata(env=env, description=distribution(root), config=config))
 
 
 def write_erofs(root: Path, output: Path, uuid: str, newest_s: int | None = None) -> None:
@@ -82,7 +82,7 @@ def _add_defaults(root: Path) -> None:
             path.chmod(0o644)
 
 
-def _distribution(root: Path) -> str:
+def distribution(root: Path) -> str:
     for name in ("etc/os-release", "usr/lib/os-release"):
         path = Path(os.path.realpath(root / name))
         if path.is_relative_to(root.resolve()) and path.is_file():

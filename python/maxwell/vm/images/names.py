@@ -10,7 +10,8 @@ from maxwell.errors import VmError
 DEFAULT_NAME: Final = "default:latest"
 INTERPRETER_NAME: Final = "code-interpreter-v1:latest"
 """The template that E2B's code interpreter SDK asks for by default."""
-BUILTIN_NAMES: Final = (DEFAULT_NAME, INTERPRETER_NAME)
+CODING_NAME: Final = "coding-v1:latest"
+BUILTIN_NAMES: Final = (DEFAULT_NAME, INTERPRETER_NAME, CODING_NAME)
 """The images that are built on first use."""
 BUILD_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """A tag that records a build of a template, and does not keep its image."""
