@@ -268,10 +268,11 @@ TEST_VM_DIR = $(or $(MAXWELL_VM_DIR),$(CURDIR)/.cache/maxwell-vm)
 test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM images for tests.
 	@.ci/system-packages qemu mkfs.erofs mkfs.ext4 skopeo umoci zstd
 	@.ci/docker-registry
-	@# A cached image from before sudo was added is replaced. Images are not compressed.
+	@# A cached image from before ssh was added is replaced. Images are not compressed.
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build >/dev/null \
-		$$(grep -qsaF 'Package: sudo' '$(TEST_VM_DIR)/names/default:latest' && echo --if-missing)
-	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing --tag code-interpreter-v1 >/dev/null
+		$$(grep -qsaF 'Package: openssh-client' '$(TEST_VM_DIR)/names/default:latest' && echo --if-missing)
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --tag code-interpreter-v1 >/dev/null \
+		$$(grep -qsaF 'Package: openssh-client' '$(TEST_VM_DIR)/names/code-interpreter-v1:latest' && echo --if-missing)
 
 .PHONY: test-scheduler-setup
 test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf for the guest that tests the kernel scheduler.

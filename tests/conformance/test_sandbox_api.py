@@ -182,6 +182,21 @@ def test_signed_urls_and_tokens(box, options):
             assert client.get(url, headers=headers).status_code == 401
 
 
+def test_downloads_resume_and_work_from_any_origin(box, options):
+    box.commands.run("(seq 99999; printenv E2B_SANDBOX) >long; ln -s long link", **PATIENT)
+    url, origin = box.download_url("link"), {"origin": "https://app.example"}
+    with httpx.Client(timeout=HANG_S, trust_env=False, headers=origin) as client:
+        part = client.get(url, headers={"range": "bytes=-11"})
+        assert (part.status_code, part.text) == (206, "99999\ntrue\n")
+        assert client.get(url, headers={"range": "bytes=2-4"}).text == "2\n3"
+        assert client.get(url, headers={"if-none-match": part.headers["etag"]}).status_code == 304
+        preflight = client.options(url, headers={"access-control-request-method": "POST"})
+        for response in (part, preflight.raise_for_status(), client.post(url)):
+            assert response.headers["access-control-allow-origin"] == "*"
+        port = {"e2b-sandbox-id": "a" * 24, "e2b-sandbox-port": "8000"}
+        assert "access-control-allow-origin" not in client.get(url, headers=port).headers
+
+
 def test_interrupted_upload_keeps_the_old_file(box, options):
     box.files.write("kept", "old")
     url = urlsplit(box.upload_url("kept"))

@@ -80,7 +80,7 @@ def build(
 
     Prints the image's digest. Also downloads the guest kernel if it is not cached, so that VMs then
     start without a network. The name code-interpreter-v1 adds IPython, matplotlib, NumPy, pandas
-    and Pillow.
+    and Pillow, and coding-v1 adds a C and C++ compiler and Node.js.
     """
     from maxwell.vm.images.build import build_image, check_build
     from maxwell.vm.images.kernel import ensure_kernel

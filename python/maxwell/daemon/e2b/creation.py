@@ -148,7 +148,7 @@ class SandboxFactory:
             "command": [AGENT, "idle"],
             "image": template.image,
             "top_up": True,
-            "env": body.env_vars or {},
+            "env": {"E2B_SANDBOX": "true", "E2B_SANDBOX_ID": name, **(body.env_vars or {})},
             "cores": body.cpu_count or min(template.cores or 1, self._settings.cores_max),
         }
         if memory_mib := body.memory_mb or template.memory_mib:
