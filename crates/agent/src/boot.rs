@@ -32,7 +32,9 @@ pub(crate) fn prepare_guest() -> io::Result<()> {
     mount_at("/storage", "tmpfs", "mode=700")?;
     env::set_current_dir("/storage")?;
     // Neither a recovery nor the host's KVM probe has an image.
-    if is_recovery() {
+    if env::var_os("maxwell_recovery").is_some_and(|layer| layer == "root") {
+        disk::mount_root_as_share()?;
+    } else if is_recovery() {
         disk::mount_disk()?;
     } else if env::var_os("maxwell_probe").is_none() {
         switch_to_image()?;
@@ -63,7 +65,7 @@ fn switch_to_image() -> io::Result<()> {
     disk::mount_drive("/dev/vda", "image", "erofs", MsFlags::MS_RDONLY, "")?;
     disk::mount_disk()?;
     let upper = Path::new(disk::DISK).join("root");
-    fs::create_dir(&upper)?;
+    fs::create_dir_all(&upper)?;
     disk::mount_overlay(Path::new("image"), &upper, Path::new("/new"), MsFlags::empty())
         .map_err(|error| context("failed to mount the root", error))?;
     let storage = File::open(".")?;

@@ -42,6 +42,14 @@ pub(crate) fn mount_disk() -> io::Result<()> {
     mount_drive("/dev/vdb", DISK, "ext4", MsFlags::MS_NOATIME, DISK_OPTIONS)
 }
 
+/// Shows the image's writable layer as that of share 0, to recover the files of a sandbox.
+pub(crate) fn mount_root_as_share() -> io::Result<()> {
+    mount_drive("/dev/vdb", "sandbox", "ext4", MsFlags::MS_NOATIME, DISK_OPTIONS)?;
+    let share = Path::new(DISK).join("0");
+    fs::create_dir_all(&share)?;
+    Ok(mount(Some("sandbox/root"), &share, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
+}
+
 /// Mounts the host's directories. In a template, their drive is only a placeholder.
 pub(crate) fn mount_base() -> io::Result<()> {
     mount_drive("/dev/vdc", BASE, "erofs", MsFlags::MS_RDONLY, "")
@@ -68,7 +76,7 @@ pub(crate) fn mount_overlay(
     flags: MsFlags,
 ) -> io::Result<()> {
     let work = upper.with_extension("work");
-    fs::create_dir(&work)?;
+    fs::create_dir_all(&work)?;
     fs::create_dir_all(target)?;
     let [lower, upper, work] = [lower, upper, &work].map(Path::display);
     let options = format!("lowerdir={lower},upperdir={upper},workdir={work},{OVERLAY_OPTIONS}");
