@@ -68,7 +68,7 @@ def test_tenant_needs_permission_and_cannot_choose_host_ports():
 
     default = fleet([]).node
     node = replace(default, tenant_ports_max=2)
-    check_tenant_capacity(node, job(80), [job("0:80")])
+    check_tenant_capacity(node, job(80), [job("0:80")], {})
     for *arguments, text in (
         (default, job(80), [], "does not let grant holders publish"),
         (node, job("80:80"), [], "cannot choose host port 80"),
@@ -76,7 +76,7 @@ def test_tenant_needs_permission_and_cannot_choose_host_ports():
         (node, job("0:80", count=9, parallel=3), [], "3 ports"),
     ):
         with pytest.raises(ConfigError, match=text):
-            check_tenant_capacity(*arguments)
+            check_tenant_capacity(*arguments, {})
 
 
 def test_jobs_do_not_get_ports_that_receive_credentials(monkeypatch):

@@ -11,6 +11,7 @@ import pytest
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.vm.disk import directory
+from maxwell.vm.disk.directory import is_recoverable
 from maxwell.vm.kept_disks import (
     GROUP_DISKS_MAX,
     RETENTION_DAYS,
@@ -88,10 +89,23 @@ def test_vm_starts_read_the_records_only_after_a_disk_was_kept(monkeypatch):
     assert len(kept_disks()) == GROUP_DISKS_MAX
 
 
+def test_sandbox_reclaims_its_disk_and_prefers_it_to_a_checkpoint(tmp_path, monkeypatch):
+    monkeypatch.setattr(directory, "is_recoverable", is_recoverable)
+    owner = DiskOwner(job="box", directory="")
+    for content in ("first", "stale"):
+        (tmp_path / "disk").unlink(missing_ok=True)
+        (tmp_path / "disk").write_text(content)
+        disk = LiveDisk(owner, "sandbox-1")
+        assert kept_disks() == []
+        directory.salvage_drives(tmp_path, disk.path)
+        disk.release()
+        assert [(kept.path / "disk").read_text() for kept in kept_disks()] == ["first"]
+
+
 def test_record_is_durable_before_the_disk_is_recoverable(tmp_path, monkeypatch):
     synced = set()
     monkeypatch.setattr(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino))
-    disk, machine = create(), SimpleNamespace(disk_bytes=1)
+    disk, machine = create(), SimpleNamespace(disk_bytes=1, root=tmp_path / "image")
     for name in DRIVES:
         (tmp_path / name).touch()
     spec = SimpleNamespace(machine=machine, disk=disk.path, checkpoint=tmp_path, shares=())

@@ -84,6 +84,10 @@ class Sandbox(msgspec.Struct, kw_only=True, frozen=True):
     is_timed_out: bool = False
     """Whether its timeout has paused it."""
     network: Network = Network()
+    is_stopping: bool = False
+    """Whether its VM is ending. It then restarts from its disk, or gets a `stop_reason`."""
+    stop_reason: str = ""
+    """Why the node has paused it, and how long its files are kept."""
     owner: str = ""
     """The name of the job that it belongs to, if any."""
     stays: bool = False

@@ -46,7 +46,7 @@ class DiskOwner(msgspec.Struct, frozen=True, kw_only=True):
 
     job: str
     directory: str
-    """The job's working directory on the host."""
+    """The job's working directory on the host; empty for a sandbox."""
     attempt: str = ""
     """Identifies the process to a daemon that recovers from a crash."""
     upload: str = ""
@@ -75,7 +75,7 @@ class KeptDisk(NamedTuple):
 
 
 class LiveDisk:
-    """The disk directory of a running job.
+    """The disk directory of a running job. With a `name`, it may be one that was kept.
 
     Its runner flushes the record in `prepare_disk`, so that the engine's loop does not wait.
 
@@ -83,19 +83,20 @@ class LiveDisk:
         OSError: the directory cannot be created.
     """
 
-    def __init__(self, owner: DiskOwner) -> None:
-        name = re.sub(r"[^\w-]", "_", owner.job, flags=re.ASCII).lstrip("-")[-64:] or "vm"
-        self.path: Final = disks_directory() / f"{name}-{secrets.token_hex(4)}"
+    def __init__(self, owner: DiskOwner, name: str = "") -> None:
+        job = re.sub(r"[^\w-]", "_", owner.job, flags=re.ASCII).lstrip("-")[-64:] or "vm"
+        self.path: Final = disks_directory() / (name or f"{job}-{secrets.token_hex(4)}")
         self._lock: int | None = None
-        self.path.mkdir(mode=0o700, parents=True)
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=bool(name))
         try:
             draft = self.path / "draft.json"
             draft.write_text(json.dumps(msgspec.to_builtins(owner)))
             self._lock = os.open(draft, os.O_RDWR)
             fcntl.flock(self._lock, fcntl.LOCK_EX)
             draft.rename(self.path / _LIVE)
+            (self.path / _KEPT).unlink(missing_ok=True)
         except OSError:
-            self.remove()
+            (self.release if name else self.remove)()
             raise
 
     def keep(self) -> bool:
@@ -171,7 +172,7 @@ def expire_disks() -> None:
         counts[group := disk.owner.group] += 1
         count_max = GROUP_DISKS_MAX
         if (bytes_max := disk.owner.group_bytes_max) is not None:
-            sizes[group] += _allocated_bytes(disk.path)
+            sizes[group] += allocated_bytes(disk.path)
             count_max = SIZED_GROUP_DISKS_MAX if sizes[group] <= bytes_max else 1
         if disk.age_s > _RETENTION_S or (group and counts[group] > count_max):
             disk.remove()
@@ -182,7 +183,7 @@ def expire_disks() -> None:
                 shutil.rmtree(path)
 
 
-def _allocated_bytes(directory: Path) -> int:
+def allocated_bytes(directory: Path) -> int:
     with suppress(OSError):
         return sum(path.stat().st_blocks * 512 for path in directory.iterdir())
     return 0

@@ -44,7 +44,7 @@ from maxwell.executor.supervisor_protocol import PACKET_BYTES_MAX, decode, encod
 from maxwell.util.durability import sync_path
 from maxwell.util.raw_terminal import raw_terminal
 from maxwell.vm import checkpoint
-from maxwell.vm.disk.directory import link_drives, prepare_disk
+from maxwell.vm.disk.directory import link_drives, prepare_disk, restarts_from_disk
 from maxwell.vm.images.usage import hold_image, pin_image
 from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
@@ -152,7 +152,7 @@ class Runner:
         else:
             for text in spec.warnings:
                 self.report("warning", text)
-            if not self._restore_template(state):
+            if restarts_from_disk(spec) or not self._restore_template(state):
                 self._start_monitor(None, state)
             self._session.start()
         timeout = ActiveTimeout(BOOT_TIMEOUT_S, "start")

@@ -248,8 +248,8 @@ class Session:
         return ready.keys() & set(others)
 
     def _save_baselines(self) -> None:
-        if self._disk is None or not self._share_paths:
-            return  # Without them, the disk is not kept for recovery.
+        if self._disk is None:
+            return
         if (state := self.transfer.state()) != self._saved_state:
             save_baselines(self._disk, state)
             self._saved_state = state

@@ -98,7 +98,8 @@ def _find(disks: list[KeptDisk], name: str) -> KeptDisk:
 def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> None:
     from maxwell.vm.disk.recovery import recover
 
-    directory = target or disk.owner.directory
+    if not (directory := target or disk.owner.directory):
+        raise click.UsageError("the disk of a sandbox requires --to DIR")
     hint = "the disk is still kept; fix the cause, or choose another directory with --to"
     try:
         if target:
@@ -108,7 +109,9 @@ def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> None:
         message = f"cannot recover to {directory}: {error.strerror}"
         raise VmError(message, code="MX2107", hint=hint) from error
     with step_progress(settings) as progress:
-        result = recover(disk.path, target=target, progress=progress)
+        result = recover(
+            disk.path, target=target, is_sandbox=not disk.owner.directory, progress=progress
+        )
     for text in result.warnings:
         print_warning(text)
     if result.failure:

@@ -18,6 +18,7 @@ from maxwell.daemon.e2b.creation import TIMEOUT_S, NewSandbox, Seconds, kill_san
 from maxwell.daemon.e2b.errors import E2bError, invalid, unsupported
 from maxwell.daemon.e2b.metrics import sample_metrics
 from maxwell.daemon.e2b.network import NetworkRules, read_rules
+from maxwell.daemon.e2b.restarts import ensure_running
 from maxwell.daemon.e2b.sandbox import find_sandbox, list_sandboxes
 from maxwell.daemon.http.responses import json_response
 from maxwell.outbound.egress_rules import ALL_TRAFFIC
@@ -203,12 +204,10 @@ class SandboxControl:
         if (body.memory_mb or memory_mib, body.cpu_count or cores) != (memory_mib, cores):
             raise unsupported("resizing a sandbox")
         timeout_s = TIMEOUT_S if body.timeout is None else body.timeout
-        if not sandbox.is_paused:
-            await self._extend(sandbox, timeout_s)
-            return json_response(_connection(sandbox, request))
-        await _restart_timeout(sandbox, timeout_s)
-        await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume")
-        return json_response(_connection(sandbox, request), HTTPStatus.CREATED)
+        await (_restart_timeout if sandbox.is_paused else self._extend)(sandbox, timeout_s)
+        await ensure_running(sandbox)
+        status = HTTPStatus.CREATED if sandbox.is_paused else HTTPStatus.OK
+        return json_response(_connection(sandbox, request), status)
 
     async def _extend(self, sandbox: Sandbox, timeout_s: int) -> None:
         if (self._clock.wall_s() + timeout_s) * 1_000 > sandbox.settings.expires_unix_ms:
@@ -252,12 +251,13 @@ def _identity(sandbox: Sandbox) -> dict[str, object]:
 
 
 def _summary(sandbox: Sandbox) -> dict[str, object]:
+    restarts = {"maxwell.restarts": str(sandbox.job.restarts)} if sandbox.job.restarts else {}
     return _identity(sandbox) | {
         "startedAt": timestamp(sandbox.record.started_unix_ms),
         "endAt": timestamp(sandbox.settings.expires_unix_ms),
         "diskSizeMB": sandbox.settings.disk_max_bytes >> 20,
         "state": _state(sandbox),
-        "metadata": sandbox.record.metadata,
+        "metadata": sandbox.record.metadata | restarts,
         "pausedRetentionSeconds": None,
         "expiresAt": None,
     }

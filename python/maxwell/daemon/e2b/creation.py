@@ -97,7 +97,7 @@ class SandboxFactory:
             return sandbox  # An earlier request with this key created it.
         if sandbox.id in self._waiters:
             self._waiters[sandbox.id] += 1
-        preparation = asyncio.create_task(_prepare(sandbox, template))
+        preparation = asyncio.create_task(prepare_guest(sandbox, template))
         if departure is not None:
             await asyncio.wait((preparation, departure), return_when=asyncio.FIRST_COMPLETED)
             if departure.done():
@@ -200,7 +200,7 @@ def _check_features(body: NewSandbox) -> None:
         raise invalid(f"mask_request_host: invalid host {host[:80]!r}")
 
 
-async def _prepare(sandbox: Sandbox, template: Template) -> None:
+async def prepare_guest(sandbox: Sandbox, template: Template) -> None:
     """Adds the default user, and starts the template's own command."""
     added = await run_command(sandbox, ExecRequest(command=[AGENT, "add-user", DEFAULT_USER]))
     if added.exit_code:

@@ -22,6 +22,7 @@ from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT, Interpreters
 from maxwell.daemon.e2b.pauses import TimeoutWatch, require_running
 from maxwell.daemon.e2b.port_proxy import PortProxy, await_port
 from maxwell.daemon.e2b.processes import ProcessService
+from maxwell.daemon.e2b.restarts import Stopped, require_unstopped
 from maxwell.daemon.e2b.sandbox import ID_PATTERN, NotFound, exit_of, find_sandbox, list_sandboxes
 from maxwell.daemon.e2b.watchers import WatchService
 from maxwell.daemon.http.responses import json_response
@@ -185,9 +186,11 @@ class GuestRouter:
         error = as_e2b_error(cause)
         if error.node_code.startswith("MX20") or error.status == HTTPStatus.BAD_GATEWAY:
             try:
-                await self._find(sandbox_id)
+                await require_unstopped(await self._find(sandbox_id))
             except NotFound:
                 return _ended_error(sandbox_id, await exit_of(self._node, sandbox_id))
+            except Stopped as stopped:
+                return stopped
             except E2bError:
                 pass
         return error

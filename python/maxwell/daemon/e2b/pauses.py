@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api import models as api
 from maxwell.daemon.e2b.errors import E2bError
+from maxwell.daemon.e2b.restarts import ensure_running
 from maxwell.daemon.e2b.sandbox import NotFound, find_sandbox
 from maxwell.errors import MaxwellError
 
@@ -26,6 +27,7 @@ CHECK_INTERVAL_S: Final = 1.0
 async def require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:
     """Resumes a paused sandbox that has `auto_resume`; raises `E2bError` for another."""
     if not sandbox.is_paused:
+        await ensure_running(sandbox)
         return
     if not (may_resume and sandbox.record.auto_resume):
         state = "was paused at its timeout" if sandbox.settings.is_timed_out else "is paused"
@@ -36,8 +38,7 @@ async def require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:
     if timeout_ms is not None and timeout_ms < RESUMED_TIMEOUT_S_MIN * 1_000:
         body = api.Timeout(timeout=f"{RESUMED_TIMEOUT_S_MIN} s")
         await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/timeout", body)
-    query = {"as_holder": int(bool(sandbox.grant_id))}
-    await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume", query=query)
+    await ensure_running(sandbox, as_holder=bool(sandbox.grant_id))
 
 
 class TimeoutWatch:

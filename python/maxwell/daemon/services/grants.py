@@ -22,7 +22,7 @@ from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.services.tenants import check_tenant_capacity, tenant_environment
+from maxwell.daemon.services.tenants import check_tenant_capacity, paused_bytes, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
@@ -511,7 +511,8 @@ class GrantManager:
             digest = None if process.command else admitted[process.name].digest
             self._verified_token(text).check(now_s=now_s, module=digest)
             if process.is_tenant:
-                check_tenant_capacity(self._engine.config, process, self._processes())
+                paused = paused_bytes(self._engine, process)
+                check_tenant_capacity(self._engine.config, process, self._processes(), paused)
 
     def _environment(self, env: dict[str, str], text: str) -> dict[str, str]:
         """Returns an environment that lets a command delegate its grant to child jobs."""

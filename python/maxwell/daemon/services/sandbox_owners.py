@@ -149,13 +149,16 @@ class SandboxOwners:
         self._ending[entry] = sandbox.stays and may_run
         if self._ending[entry]:
             return
-        if sandbox.stays or entry.is_paused_by_user or sandbox.on_timeout == "pause":
+        is_paused = entry.is_paused_by_user and not sandbox.stop_reason
+        if sandbox.stays or is_paused or sandbox.on_timeout == "pause":
             self._engine.pauses.request(
                 entry, "pause", lambda _error: self._ending.update({entry: True}), "holder"
             )
         else:
             reason = f"its job {sandbox.owner} has ended"
-            self._kill(entry, ExitStatus("killed", "kill_requested", reason))
+            # `SandboxKeeper` keeps the disk of one that could not run.
+            cause = "start_failed" if sandbox.stop_reason else "kill_requested"
+            self._kill(entry, ExitStatus("killed", cause, reason))
 
     def _find(self, name: str, registered_s: float) -> ProcessEntry | None:
         job = self._engine.processes.by_name.get(name)

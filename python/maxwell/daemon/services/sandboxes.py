@@ -155,4 +155,5 @@ class Sandboxes:
     def _on_pause(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
         if error is not None and not (entry.exit_status or entry.kill_status or entry.is_stopping):
             entry.warnings.append(error.message)
-            self._kill(entry, _TIMED_OUT)
+            entry.paused_by = "holder"  # It keeps its disk, but not its memory.
+            self._engine.placement.kill(entry.name, ExitStatus("lost", "vm_failed", error.message))

@@ -24,7 +24,7 @@ from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
-from maxwell.daemon.services.tenants import check_tenant_vm
+from maxwell.daemon.services.tenants import check_tenant_vm, with_permitted_hosts
 from maxwell.daemon.storage.checkpoints import continue_job
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
 from maxwell.engine.core.host_ports import check_ports
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
     from maxwell.daemon.services.sandboxes import Sandboxes
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
@@ -103,7 +104,8 @@ class SubmissionManager:
         checkpoints: the directory of VM checkpoints.
         logs: the processes' logs.
         call_logs: the logs of their model calls.
-        sandboxes: Sandboxes,
+        sandboxes: applies the sandboxes' timeouts.
+        keeper: gives sandboxes their disks.
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
         publish: publishes a process event.
@@ -124,6 +126,7 @@ class SubmissionManager:
         logs: LogWriter,
         call_logs: LogWriter,
         sandboxes: Sandboxes,
+        keeper: SandboxKeeper,
         exited_names: Container[str],
         release_name: Callable[[str], None],
         publish: Callable[[What, ProcessEntry], None],
@@ -140,6 +143,7 @@ class SubmissionManager:
         self._logs = logs
         self._call_logs = call_logs
         self._sandboxes = sandboxes
+        self._keeper = keeper
         self._exited_names = exited_names
         self._release_name = release_name
         self._publish = publish
@@ -168,6 +172,7 @@ class SubmissionManager:
             wait_ns = max(0, int((row.due_s - self._engine.clock.source.wall_s()) * 1e9))
             # The row has the delay that was left, which a clock step must not lengthen.
             config = replace(row.config, start_after_ns=min(wait_ns, row.config.start_after_ns))
+            config = with_permitted_hosts(self._engine.config, config)
             request = messages.Submit(
                 id="",
                 processes=(config,),
@@ -365,7 +370,11 @@ class SubmissionManager:
             rewards = [RewardRow(offer.reward, offer.options).config for offer in work.offers]
             load = partial(self._resources.load, rewards, work.models, directory)
         row = self._recovered.get(pending.previous_number or 0)
-        if row is not None and (saved := row.continuation) is not None and saved.checkpoint:
+        if (
+            row is not None
+            and (saved := row.continuation) is not None
+            and (saved.checkpoint or row.config.sandbox)
+        ):
             # The driver verifies the checkpoint at the start, so a failure is reported as an exit.
             admitted = admitted_image(row.digest, AdmittedVm(saved.backend, saved.is_emulated))
             compiled = CompileResult(self._submitted, {row.config.name: admitted}, None)
@@ -425,6 +434,7 @@ class SubmissionManager:
                 entry.vm.checkpoint = Path(pending.request.checkpoint)
             if pending.previous_number is not None:
                 self._adopt_recovered(entry, pending.previous_number)
+            self._keeper.add(entry)
             self._sandboxes.add(entry)
             self._save(entry)
             if pending.request.attach:
@@ -453,6 +463,9 @@ class SubmissionManager:
         if compiled.error is not None:
             raise compiled.error
         for process in pending.processes:
+            row = self._recovered.get(pending.previous_number or 0)
+            if process.sandbox is not None and row is not None and row.continuation is not None:
+                continue  # `SandboxKeeper` pauses one that may not run.
             if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process, self._resources.check_recovered(process))
             if pending.request.is_retry:  # The batch may have been forgotten meanwhile.

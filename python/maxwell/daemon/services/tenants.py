@@ -6,8 +6,11 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
+from maxwell.api.sandbox_label import LABEL
 from maxwell.config.schema import VM_BYTES_MIN, tenant_disk_bytes
 from maxwell.errors import ConfigError, VmError
 from maxwell.grants.token import PREFIX, grant_of
@@ -18,8 +21,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.grants.token import Grant
+
+PAUSED_BYTES_MIN: Final = 512 << 20
+"""The least disk that a paused sandbox counts for, because each also has processes on the host."""
 
 
 def prepare_with_tenant_checks(
@@ -52,7 +59,7 @@ def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bo
     Raises:
         MaxwellError: MX2108 if it must not be emulated; MX1006 or MX1009 if it exceeds a limit.
     """
-    check_tenant_capacity(node, process, ())
+    check_tenant_capacity(node, process, (), {})
     _check_hosts(node, process)
     if is_emulated and not node.allow_emulated_tenants:
         remove = "omit --emulate, or " if process.emulate else ""
@@ -66,7 +73,10 @@ def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bo
 
 
 def check_tenant_capacity(
-    node: NodeConfig, process: ProcessConfig, active: Iterable[ProcessConfig]
+    node: NodeConfig,
+    process: ProcessConfig,
+    active: Iterable[ProcessConfig],
+    paused: Mapping[str, int],
 ) -> None:
     """Checks that a VM and its grant's `active` VMs fit the limits; raises `ConfigError`."""
     grant = grant_of(process.account)
@@ -74,17 +84,49 @@ def check_tenant_capacity(
     _check_ports(node, process, others)
     disk_bytes = tenant_disk_bytes(node)
     for resource, limit in (("memory", node.tenant_memory_max_bytes), ("disk", disk_bytes)):
-        used = sum(_reserved_bytes(other)[resource] for other in others)
+        used = sum(_reserved_bytes(other)[resource] for other in others if other.name not in paused)
+        used += sum(paused.values()) if resource == "disk" else 0
         needed = _reserved_bytes(process)[resource]
         if used + needed > limit:
             in_use = f", of which {format_bytes(used)} is in use" if used else ""
+            advice = f"lower --{resource}-max or --parallel, wait for other jobs to exit"
+            if process.sandbox is not None:
+                advice = "pause or kill another sandbox" if used else "use a smaller sandbox"
             raise ConfigError(
                 f"{resource}_max: the job needs {format_bytes(needed)}, but the VMs of one grant "
                 f"are limited to {format_bytes(limit)}{in_use}",
                 code="MX1006",
-                hint=f"lower --{resource}-max or --parallel, wait for other jobs to exit, or ask "
+                hint=f"{advice}, or ask "
                 f"the node's owner to raise `maxwell up --tenant-{resource}-max`",
             )
+
+
+def paused_bytes(engine: AuctionEngine, process: ProcessConfig) -> dict[str, int]:
+    """Returns the space of the other sandboxes of a process's grant that are not in memory."""
+    sizes: dict[str, int] = {}
+    for entry in engine.processes.current.values():
+        if (vm := entry.vm) is None or vm.disk is None or not entry.is_paused_by_user:
+            continue
+        is_own = entry.config.is_tenant and grant_of(entry.config.account) == grant_of(
+            process.account
+        )
+        is_at_rest = not entry.placed or vm.is_on_disk or (vm.starts_dormant and not vm.state)
+        if is_own and is_at_rest and entry.name != process.name:
+            from maxwell.vm.kept_disks import allocated_bytes
+
+            sizes[entry.name] = max(
+                PAUSED_BYTES_MIN, allocated_bytes(vm.checkpoint or vm.disk.path)
+            )
+    return sizes
+
+
+def with_permitted_hosts(node: NodeConfig, process: ProcessConfig) -> ProcessConfig:
+    """Closes the hosts that a sandbox had from `tenant_hosts` in an earlier boot, if removed."""
+    from maxwell.util.host_port import narrow_allowlist
+
+    if process.sandbox is None or not (process.is_tenant or LABEL in process.sandbox.labels):
+        return process
+    return replace(process, allow_hosts=narrow_allowlist(process.allow_hosts, node.tenant_hosts))
 
 
 def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:

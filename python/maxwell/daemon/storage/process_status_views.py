@@ -64,9 +64,7 @@ def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
     if config.is_key:
         return "(model key)", "(model key)"
     if config.sandbox and LABEL in config.sandbox.labels and config.command[1:] == ("idle",):
-        text = describe_sandbox(
-            config.sandbox.labels[LABEL], _sandbox_status(config, config.sandbox).owner
-        )
+        text = describe_sandbox(config.sandbox.labels[LABEL], config.sandbox.owner)
         return abridge(text, bytes_max), abridge(shlex.join(config.command), bytes_max)
     if config.index:
         bytes_max = min(bytes_max, BRIEF_BYTES_MAX)
@@ -134,8 +132,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         status = replace(status, gpu=entry.gpu.bill)
     if entry.ports:
         status = replace(status, ports=tuple(PublishedPort(*one) for one in entry.ports.items()))
-    if config.sandbox and not (entry.exit_status or entry.kill_status or entry.is_stopping):
-        status = replace(status, sandbox=_sandbox_status(config, config.sandbox))
+    if config.sandbox and entry.exit_status is None and entry.kill_reason is None:
+        status = replace(status, sandbox=_sandbox_status(entry, config.sandbox))
         status = without_token(status)
     if (vm := entry.vm) is not None:
         status = replace(status, image=vm.image, vm_backend=vm.backend)
@@ -155,7 +153,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
     )
 
 
-def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
+def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:
+    config = entry.config
     return Sandbox(
         labels=sandbox.labels,
         expires_unix_ms=int(sandbox.expires_s * 1_000),
@@ -169,6 +168,8 @@ def _sandbox_status(config: ProcessConfig, sandbox: SandboxConfig) -> Sandbox:
         network=Network(allow_out=sandbox.allow_out, deny_out=sandbox.deny_out),
         owner=sandbox.owner,
         stays=sandbox.stays,
+        is_stopping=entry.is_stopping or entry.kill_status is not None,
+        stop_reason="" if entry.vm is None else entry.vm.stop_reason,
     )
 
 

@@ -160,6 +160,10 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
         elif number in paused or (row.judged_exit and number in lost_by_number):
             row = _continued(row, paused.get(number), lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
+        elif row.config.sandbox is not None and not row.is_attached:
+            if number in lost_by_number:
+                row = _restarted_sandbox(row, lost_by_number[number].exited, state)
+            waiting[number] = persistent.processes[number] = row
         elif (
             number in lost_by_number
             and row.config.restart in RESUMABLE_POLICIES
@@ -233,6 +237,18 @@ def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -
         models=(),
         continuation=replace(state, judged_exit=row.judged_exit),
     )
+
+
+def _restarted_sandbox(row: ProcessRow, exited: ExitedProcess, state: Path) -> ProcessRow:
+    """Returns the row of a sandbox that has lost its memory. A checkpoint may have its disk."""
+    from maxwell.vm.checkpoint import MANIFEST
+
+    saved, row = row.paused_vm or row.continuation, _continued(row, None, exited)
+    assert row.continuation is not None
+    if name := "" if saved is None else saved.checkpoint:
+        (state / CHECKPOINTS_DIR / name / MANIFEST).unlink(missing_ok=True)
+    continuation = replace(row.continuation, checkpoint=name)
+    return replace(row, restarts=row.restarts + 1, continuation=continuation, paused_vm=None)
 
 
 def _is_cluster_restart(row: ProcessRow) -> bool:

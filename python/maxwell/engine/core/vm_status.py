@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.records.run_metrics import ProcessRecord
+
+if TYPE_CHECKING:
+    from maxwell.vm.kept_disks import LiveDisk  # noqa: TC004 - `VmStatus` is never decoded
 
 
 class VmStatus(msgspec.Struct, kw_only=True):
@@ -34,6 +37,10 @@ class VmStatus(msgspec.Struct, kw_only=True):
     """The model gateway key in a restored guest's environment."""
     gateway_port: int = 0
     """The model gateway port in a restored guest's environment."""
+    disk: LiveDisk | None = None
+    """A sandbox's disk directory, which outlasts the process."""
+    stop_reason: str = ""
+    """Why a sandbox cannot run. It stays pending until it is resumed."""
 
     @property
     def is_on_disk(self) -> bool:

@@ -55,6 +55,7 @@ class UserPauses(Subsystem):
 
     Attributes:
         on_change: called when a pause is complete, and when it ends.
+        before_resume: called before a pause ends; raises `MaxwellError` to refuse that.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class UserPauses(Subsystem):
         self._queues: dict[ProcessEntry, _Queue] = {}
         self._urgent_until_ns = 0
         self.on_change: Callable[[PauseEvent, ProcessEntry], None] = lambda event, entry: None
+        self.before_resume: Callable[[ProcessEntry], None] = lambda entry: None
 
     @property
     def needs_poll(self) -> bool:
@@ -148,6 +150,7 @@ class UserPauses(Subsystem):
                 )
             self._check_resumable(entry)
             if entry.is_paused_by_user:
+                self.before_resume(entry)
                 self._set(entry, None)
                 self._announce("resumed", entry)
         elif entry.paused_by not in {role, "owner"}:

@@ -19,6 +19,7 @@ from maxwell.vm.checkpoint import encode_json
 from maxwell.vm.disk.base_cache import provide_base
 from maxwell.vm.disk.blank import create_disk
 from maxwell.vm.disk.sparse import create_private, link_or_copy
+from maxwell.vm.images.usage import pin_image
 from maxwell.vm.spec import BASE, DISK, DRIVES, Share
 
 if TYPE_CHECKING:
@@ -51,7 +52,8 @@ def prepare_disk(spec: RunnerSpec, snapshot: Path | None) -> Path | None:
     if spec.checkpoint:
         link_drives(Path(spec.checkpoint), directory)
     else:
-        create_disk(directory / DISK, spec.machine.disk_bytes, snapshot)
+        if not restarts_from_disk(spec):
+            create_disk(directory / DISK, spec.machine.disk_bytes, snapshot)
         owner = (spec.command.uid, spec.command.gid)
         provide_base(directory / BASE, spec.shares, owner, Path(spec.base_cache))
     # The content of a replaced file may include the gateway's key.
@@ -60,11 +62,34 @@ def prepare_disk(spec: RunnerSpec, snapshot: Path | None) -> Path | None:
         for share in spec.shares
     ]
     _replace(directory / _LAYOUT, encode_json(shares))
+    if not spec.shares:
+        (directory / _CONSISTENT).unlink(missing_ok=True)
+        pin_image(spec.machine.root, directory / BASE)
+        if spec.checkpoint:  # The runner is about to delete the other copy.
+            save_baselines(directory, b"")
     # After a power failure, only the engine's record and these entries lead to the disk.
     for path in (*directory.glob("*.json"), *directory.parents[:2]):
         with suppress(PermissionError):  # A shared parent may not be readable.
             sync_path(path)
     return directory
+
+
+def restarts_from_disk(spec: RunnerSpec) -> bool:
+    """Returns whether a sandbox has a used disk, with which it has to boot."""
+    return not spec.shares and is_recoverable(Path(spec.disk))
+
+
+def salvage_drives(checkpoint: Path, directory: Path) -> None:
+    """Lets a sandbox restart from its checkpoint's disk, unless it has one that is as new."""
+    if not is_recoverable(directory) and (checkpoint / DISK).exists():
+        link_or_copy(checkpoint / DISK, directory / DISK)
+        save_baselines(directory, b"")
+
+
+def remove_base(directory: Path) -> None:
+    """Unpins the image of a sandbox that has ended. A recovery needs neither image nor base."""
+    with suppress(OSError):
+        (directory / BASE).unlink()
 
 
 def link_drives(source: Path, target: Path) -> None:

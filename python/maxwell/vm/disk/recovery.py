@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
+import tempfile
 from contextlib import ExitStack, closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
@@ -18,6 +19,7 @@ from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.errors import VmError
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.vm.channel import AgentChannel
+from maxwell.vm.disk.base_image import write_base
 from maxwell.vm.disk.directory import content_bytes_max, is_consistent, load_shares
 from maxwell.vm.endpoints import Files
 from maxwell.vm.files.transfer import FileTransfer
@@ -26,7 +28,7 @@ from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
 from maxwell.vm.monitors.factory import create_monitor
 from maxwell.vm.monitors.selection import select_backend
 from maxwell.vm.protocol import FILES, Kind, printable
-from maxwell.vm.spec import DISK, Machine
+from maxwell.vm.spec import BASE, DISK, Machine, Share
 from maxwell.vm.streams import Streams, StreamState
 from maxwell.vm.timeout import STEP_S, ActiveTimeout
 
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
 
     from maxwell.vm.files.pending import Missing
     from maxwell.vm.monitors.base import Monitor
-    from maxwell.vm.spec import Progress, Share
+    from maxwell.vm.spec import Progress
 
 _MEMORY_MIB: Final = 512
 _LARGE_MEMORY_MIB: Final = 1_536
@@ -61,6 +63,7 @@ def recover(
     directory: Path,
     *,
     target: str | None = None,
+    is_sandbox: bool = False,
     emulate: bool = False,
     progress: Progress | None = None,
 ) -> Recovery:
@@ -72,6 +75,7 @@ def recover(
     Args:
         directory: a disk directory. A checkpoint that shares its disk must not resume afterwards.
         target: an existing directory to use instead of the VM's working directory.
+        is_sandbox: whether to copy the changes to the image, instead of shares, to `target`.
         emulate: whether to avoid KVM.
         progress: receives a description of each slow step.
 
@@ -83,7 +87,12 @@ def recover(
             lock = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, lock)
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            shares, state = load_shares(directory)
+            if is_sandbox:
+                empty = stack.enter_context(tempfile.TemporaryDirectory())
+                shares, state = [Share(host=empty, guest="/sandbox")], b""
+                write_base(directory / BASE, shares, (0, 0))
+            else:
+                shares, state = load_shares(directory)
             content_bytes = content_bytes_max(directory)
         except BlockingIOError as error:
             raise _unusable(directory, "it is in use", "wait until its VM has ended") from error
@@ -99,7 +108,8 @@ def recover(
         )
         stack.enter_context(closing(transfer))
         machine = _machine(directory, progress, emulate=emulate)
-        monitor = create_monitor(machine, checked_bubblewrap(), "maxwell_recovery=1")
+        mode = f"maxwell_recovery={'root' if is_sandbox else 1}"
+        monitor = create_monitor(machine, checked_bubblewrap(), mode)
         timeout_s = BOOT_TIMEOUT_S + content_bytes // _BYTES_PER_S_MIN
         timeout = ActiveTimeout(timeout_s, "copy its files")
         stack.enter_context(monitor).start(None, timeout, directory.absolute())

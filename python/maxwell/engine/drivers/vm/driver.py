@@ -229,7 +229,8 @@ class VmDriver(ProcessDriver):
         try:
             return self._prepare_machine(replace(entry.launch_config, image=entry.admitted.digest))
         except VmError as error:
-            if error.code != "MX2102":  # Otherwise its name may now refer to another image.
+            # The name may now refer to another image, which would not match a sandbox's disk.
+            if error.code != "MX2102" or (entry.config.sandbox and entry.restarts):
                 raise
         return self._prepare_machine(entry.launch_config)
 
@@ -253,8 +254,10 @@ class VmDriver(ProcessDriver):
         vm, backend = entry.vm, result.admitted.vm
         assert vm is not None
         assert backend is not None
-        if entry.config.is_tenant and backend.is_emulated and not vm.is_emulated:
-            self._fail_start(entry, VmError("KVM is no longer available", code="MX2108"))
+        may_emulate = vm.is_emulated or self._engine.config.allow_emulated_tenants
+        if entry.config.is_tenant and backend.is_emulated and not may_emulate:
+            message = "KVM is no longer available, and the node lacks --allow-emulated-tenants"
+            self._fail_start(entry, VmError(message, code="MX2108"))
             return
         entry.admitted = result.admitted
         vm.backend, vm.is_emulated = backend.backend, backend.is_emulated
@@ -479,7 +482,7 @@ class VmDriver(ProcessDriver):
 
     def _is_about_to_resume(self, entry: ProcessEntry) -> bool:
         is_starting = not entry.is_scheduled and not self._limits.is_deferred(entry)
-        return is_starting and self.has_checkpoint(entry)
+        return is_starting and self.has_checkpoint(entry) and entry.config.sandbox is None
 
     def final_status(self, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         """Keeps the disk and fails the job if its files did not all reach the host."""
@@ -491,11 +494,12 @@ class VmDriver(ProcessDriver):
         """Kills the VM and deletes its checkpoint."""
         self._pending.pop(entry.pid, None)
         super().destroy(entry)
-        delete_checkpoint(entry)
+        self.forget(entry)
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Deletes the checkpoint of a VM that ended before it was placed."""
-        delete_checkpoint(entry)
+        """Deletes the checkpoint of a VM that has ended. The daemon owns that of a sandbox."""
+        if entry.config.sandbox is None:
+            delete_checkpoint(entry)
 
     def close(self) -> None:
         self._pool.cancel()

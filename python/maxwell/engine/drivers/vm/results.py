@@ -60,12 +60,14 @@ class VmResults:
         self._engine = engine
         self._entry = entry
         self._is_restored = entry.vm is not None and entry.vm.checkpoint is not None
-        self.disk: Final = LiveDisk(self._owner)
+        self.disk: Final = (entry.vm and entry.vm.disk) or LiveDisk(self._owner)
         self.monitor: VmMonitor | None = None
 
     def settle(self, status: ExitStatus, *, is_standalone: bool = False) -> ExitStatus:
         """Keeps or deletes the disk of a VM that has ended, and returns its final status."""
         entry, monitor = self._entry, self.monitor
+        if entry.config.sandbox is not None:
+            return status  # The daemon owns its disk.
         if not self._has_unsaved_files(status):
             self.disk.remove()
             if status.outcome == "bankrupt" and monitor is not None and monitor.phase == "starting":
@@ -88,8 +90,6 @@ class VmResults:
 
     def _has_unsaved_files(self, status: ExitStatus) -> bool:
         monitor = self.monitor
-        if self._entry.config.sandbox is not None:
-            return False
         if monitor is not None and monitor.has_run:
             return monitor.has_unsaved_files
         # A lost job has already failed, and another node may still restore its checkpoint.

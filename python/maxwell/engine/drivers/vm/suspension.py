@@ -250,7 +250,7 @@ class Suspension:
         if not monitor.is_running:
             is_handed_over = self.is_handed_over
             self.release("it is exiting")
-            if is_handed_over:
+            if is_handed_over or self._entry.config.sandbox is not None:
                 monitor.hand_over()
             elif not monitor.is_done:
                 self._resume()  # The guest may have written files since its last copy.

@@ -1,0 +1,237 @@
+"""Keeps a sandbox's disk until its owner or its timeout ends it.
+
+When its VM ends for another reason, a new process continues the job from that disk. If that cannot
+run, the sandbox is *stopped*: paused and pending, so that it pays nothing until it is resumed.
+"""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.config.schema import tenant_disk_bytes
+from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of, continue_job
+from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.drivers.vm.launch_setup import has_manifest
+from maxwell.engine.drivers.vm.suspension import delete_checkpoint
+from maxwell.errors import MaxwellError, VmError
+from maxwell.grants.token import grant_of
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.vm.kept_disks import LiveDisk
+
+STABLE_NS: Final = 60 * NS_PER_S
+"""A sandbox that fails this soon after a restart is stopped."""
+_DELETING_CAUSES: Final = frozenset({"kill_requested", "timeout", "run_ended"})
+
+
+class SandboxKeeper:
+    """Owns the sandboxes' disks. `processes` yields all jobs, and `kill` ends one for good."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        state: Path,
+        processes: Callable[[], Iterable[ProcessConfig]],
+        kill: Callable[[ProcessEntry, ExitStatus], None],
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._checkpoints = state / CHECKPOINTS_DIR
+        self._processes = processes
+        self._kill = kill
+        self._kept_until_s: dict[ProcessEntry, float] = {}
+        engine.pauses.before_resume = self._before_resume
+
+    def add(self, entry: ProcessEntry) -> None:
+        """Gives a new sandbox a disk directory, or reclaims that of one from the previous boot."""
+        if (sandbox := entry.config.sandbox) is None or (vm := entry.vm) is None:
+            return
+        try:
+            vm.disk = self._open_disk(entry, sandbox.disk)
+        except OSError as error:
+            self._stop(entry, f"cannot open its disk: {error.strerror}; fix that on the node")
+            return
+        if entry.continuation is None:
+            return
+        if vm.checkpoint is not None and not has_manifest(vm.checkpoint):
+            _drop_memory(entry)
+            entry.restarts = max(1, entry.restarts)
+        if entry.restarts and not _has_files(entry):
+            self._end(entry, "it has no disk to restart from")
+        elif sandbox.stop_reason:
+            vm.stop_reason, self._kept_until_s[entry] = sandbox.stop_reason, sandbox.kept_until_s
+        else:
+            try:
+                self._check_permission(entry, runs=not entry.is_paused_by_user)
+            except MaxwellError as error:  # Not stored, because the next boot checks again.
+                entry.paused_by = entry.paused_by or "holder"
+                vm.stop_reason = f"{error.message}; {error.hint}; its files are kept until then"
+                self._engine.warn(f"{entry.name} is paused: {vm.stop_reason}")
+
+    def _open_disk(self, entry: ProcessEntry, name: str) -> LiveDisk:
+        from maxwell.vm.kept_disks import DiskOwner, LiveDisk
+
+        owner = DiskOwner(job=entry.name, directory="")
+        if entry.config.is_tenant:
+            group = f"sandboxes {grant_of(entry.config.account)}"
+            bytes_max = tenant_disk_bytes(self._engine.config)
+            owner = replace(owner, group=group, group_bytes_max=bytes_max)
+        name = name or f"sandbox-{secrets.token_hex(6)}"
+        _configure(entry, disk=name)
+        return LiveDisk(owner, name)
+
+    def _check_permission(self, entry: ProcessEntry, *, runs: bool) -> None:
+        node, config = self._engine.config, entry.config
+        if config.is_tenant and entry.vm is not None:
+            check_tenant_vm(node, config, is_emulated=entry.vm.is_emulated)
+            if runs:
+                others = (other for other in self._processes() if other.name != entry.name)
+                check_tenant_capacity(node, config, others, paused_bytes(self._engine, config))
+
+    def _before_resume(self, entry: ProcessEntry) -> None:
+        if (sandbox := entry.config.sandbox) is None or (vm := entry.vm) is None:
+            return
+        self._check_permission(entry, runs=True)
+        try:
+            vm.disk = vm.disk or self._open_disk(entry, sandbox.disk)
+        except OSError as error:
+            raise VmError(vm.stop_reason, code="MX2105") from error
+        vm.stop_reason = ""
+        _configure(entry, stop_reason="", kept_until_s=0.0)
+        self._kept_until_s.pop(entry, None)
+
+    def poll(self) -> None:
+        """Ends the sandboxes that have been stopped for too long."""
+        for entry, until_s in list(self._kept_until_s.items()):
+            if until_s <= self._engine.clock.source.wall_s():
+                self._end(entry, "it could not run, and was not resumed in time")
+
+    def _end(self, entry: ProcessEntry, reason: str) -> None:
+        self._kept_until_s.pop(entry, None)
+        self._kill(entry, ExitStatus("lost", "start_failed", reason))
+
+    def settle(self, entry: ProcessEntry) -> bool:
+        """Returns True if an exited process needs `carry_on`, and otherwise gives up its disk."""
+        vm, status = entry.vm, entry.exit_status
+        if entry.config.sandbox is None or vm is None or status is None:
+            return False
+        from maxwell.vm.disk.directory import remove_base
+        from maxwell.vm.kept_disks import RETENTION_DAYS
+
+        self._kept_until_s.pop(entry, None)
+        vm.is_preserved &= entry.kill_reason is None
+        if entry.kill_reason is None and (vm.is_preserved or _has_files(entry)):
+            return True
+        if vm.disk is None or status.cause in _DELETING_CAUSES:
+            delete_checkpoint(entry)
+            if vm.disk is not None:
+                vm.disk.remove()
+            return False
+        _drop_memory(entry)
+        remove_base(vm.disk.path)
+        if vm.disk.keep():
+            reason = (
+                f"{status.reason}; its files are kept for {RETENTION_DAYS} days, and the node's "
+                f"operator can get them with `maxwell recover {vm.disk.path.name} --to DIR`"
+            )
+            entry.exit_status = replace(status, reason=reason)
+        return False
+
+    def carry_on(self, entry: ProcessEntry, *, is_deferred: bool) -> ProcessEntry | None:
+        """Replaces an exited process. A deferred one continues in the next boot instead."""
+        vm, engine = entry.vm, self._engine
+        assert vm is not None
+        if not vm.is_preserved:
+            self._handle_failure(entry)
+        state = continuation_of(entry)
+        if not entry.placed and entry.continuation is not None:
+            state = replace(entry.continuation, checkpoint=state.checkpoint)
+        if vm.stop_reason and entry.config.funding.is_refilled:
+            state = replace(state, balance_credits=entry.config.funds_uj, is_paused=False)
+        usage, entry.continuation = entry.usage, state
+        self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
+        engine.forget(entry)
+        until_s = self._kept_until_s.pop(entry, None)
+        if is_deferred:
+            if vm.disk is not None and vm.checkpoint is not None:
+                # A recovery must not change the drives of a checkpoint.
+                self._persistent.store.after_commit(vm.disk.remove)
+            return None
+        new = engine.add(entry.config, entry.admitted, number=entry.number)
+        continue_job(new, state, self._checkpoints)
+        assert new.vm is not None
+        new.vm.disk, new.vm.stop_reason = vm.disk, vm.stop_reason
+        new.restarts, new.prior, new.conversations = entry.restarts, usage, entry.conversations
+        new.folder, new.registered_s = entry.folder, entry.registered_s
+        new.paused_by, new.last_ports = entry.paused_by, entry.last_ports
+        if until_s is not None:
+            self._kept_until_s[new] = until_s
+        return new
+
+    def _handle_failure(self, entry: ProcessEntry) -> None:
+        vm, status = entry.vm, entry.exit_status
+        assert vm is not None
+        assert status is not None
+        had_memory = bool(vm.state or vm.checkpoint)
+        is_stable = not entry.restarts or entry.ended_ns - entry.registered_ns >= STABLE_NS
+        is_unusable = status.cause == "restore_failed"
+        if had_memory and (is_unusable or vm.checkpoint is None or not has_manifest(vm.checkpoint)):
+            _drop_memory(entry)
+            entry.restarts += 1
+            self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
+        if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
+            return
+        if status.outcome == "bankrupt":
+            command = "maxwell grant limit" if entry.config.holder else "maxwell account fund"
+            remedy = "raise its limit" if entry.limit_reached else f"add funds with `{command}`"
+            self._stop(entry, f"{status.reason}; the node's operator can {remedy}")
+        elif is_unusable or not (had_memory and is_stable):
+            self._stop(entry, status.reason)
+
+    def _stop(self, entry: ProcessEntry, why: str) -> None:
+        from maxwell.vm.kept_disks import RETENTION_DAYS
+
+        assert entry.vm is not None
+        until_s = self._engine.clock.source.wall_s() + RETENTION_DAYS * 86_400
+        date = datetime.fromtimestamp(until_s, UTC).isoformat(timespec="minutes")
+        entry.vm.stop_reason = f"{why}; its files are kept until {date}"
+        entry.paused_by, self._kept_until_s[entry] = entry.paused_by or "holder", until_s
+        _configure(entry, stop_reason=entry.vm.stop_reason, kept_until_s=until_s)
+
+
+def _configure(entry: ProcessEntry, **changes: object) -> None:
+    assert entry.config.sandbox is not None
+    entry.config = replace(entry.config, sandbox=replace(entry.config.sandbox, **changes))
+
+
+def _has_files(entry: ProcessEntry) -> bool:
+    from maxwell.vm.disk.directory import is_recoverable
+
+    vm = entry.vm
+    assert vm is not None
+    return vm.disk is None or vm.checkpoint is not None or is_recoverable(vm.disk.path)
+
+
+def _drop_memory(entry: ProcessEntry) -> None:
+    """Deletes a sandbox's checkpoint, unless that would lose the only copy of its files."""
+    from maxwell.vm.disk.directory import salvage_drives
+
+    if (vm := entry.vm) is not None and vm.disk is not None and vm.checkpoint is not None:
+        with suppress(OSError):
+            salvage_drives(vm.checkpoint, vm.disk.path)
+            delete_checkpoint(entry)
