@@ -4,7 +4,7 @@ A call is approved by the same `CallAdmission`, and in the same queues, as a loc
 in flight hold is stored by share, and not in the account's rows: a node that takes over the ledger
 derives the holds again, so that neither node releases one twice.
 
-Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/NUMBER`, and
+Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/PID`, and
 its final bill includes them.
 """
 

@@ -58,7 +58,8 @@ class LastReplies:
     def poll(self) -> None:
         """Records the exits of the jobs whose calls are settled."""
         for entry in list(self._exits):
-            if entry.awaits_sandboxes and entry.sandboxes.active and not self._is_skipped:
+            has_sandboxes = any(sandbox.placed for sandbox in entry.sandboxes.active)
+            if entry.awaits_sandboxes and has_sandboxes and not self._is_skipped:
                 continue
             busy = entry.calls.gateway if entry.calls and entry.calls.gateway.in_flight else None
             if busy is None or (self._is_skipped and busy.stop(reads_replies=False)):

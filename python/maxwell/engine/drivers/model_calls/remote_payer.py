@@ -91,7 +91,7 @@ class RemotePayer:
         self._config = (entry.owner or entry).config
         self._share = self._config.home_share
         if entry.owner is not None:  # A sandbox reports only the calls that it makes from now on.
-            self._share += f"/{entry.number}"
+            self._share += f"/{entry.pid}"
             self._job_models = tuple(model.negated() for model in entry.models)
             self._job_credits = -self._energy.outside_spent
         self._sent: CallReport | None = None
