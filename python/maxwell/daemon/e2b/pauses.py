@@ -28,6 +28,10 @@ async def require_running(sandbox: Sandbox, *, may_resume: bool = True) -> None:
     """Resumes a paused sandbox that has `auto_resume`; raises `E2bError` for another."""
     if not sandbox.is_paused:
         await ensure_running(sandbox)
+        if may_resume and sandbox.record.auto_resume and sandbox.job.paused:
+            # Another request is resuming it, and this one queues behind that.
+            query = {"as_holder": int(bool(sandbox.grant_id))}
+            await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/resume", query=query)
         return
     if not (may_resume and sandbox.record.auto_resume):
         state = "was paused at its timeout" if sandbox.settings.is_timed_out else "is paused"
