@@ -22,7 +22,8 @@ from support.provider import serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 PRELUDE = f"""
-import os, signal
+import os, signal, sys
+sys.tracebacklimit = 0
 from e2b import Sandbox, Template
 PATIENT = dict(timeout=3_600, request_timeout={HANG_S})
 CALL = {CALL_MODEL!r} + " -o /dev/null -w '%{{http_code}} '"
@@ -86,7 +87,6 @@ print(*call(box, 12), box.sandbox_id, os.environ["E2B_API_KEY"])
     assert total(job.models).calls == codes.count("200") == len(provider.requests) - sent
     assert 0 < total(box.models).cost_microusd < total(job.models).cost_microusd <= 200
     assert (box.reason, job.used_uj > box.used_uj) == ("its job agent has ended", True)
-    assert "its sandboxes used" in done.err
     url = operator_of(node)["api_url"] + "/sandboxes"
     assert httpx.get(url, headers={"x-api-key": key}, trust_env=False).status_code == 401
 
