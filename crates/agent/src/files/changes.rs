@@ -16,7 +16,8 @@ pub(super) fn send(shares: &mut Shares, output: &mut impl Write) -> io::Result<(
     let mut sender = Sender { output, buffer, remaining_bytes: *limit_bytes, is_complete: true };
     // The disk must never be older than the host's directory, or a recovery would undo changes.
     let synced = match disk {
-        Some(disk) if !writable.iter().all(is_untouched) => disk.sync(),
+        // A sandbox has no shares, and restarts from its disk.
+        Some(disk) if writable.is_empty() || !writable.iter().all(is_untouched) => disk.sync(),
         _ => Ok(()),
     };
     let mut findings = Vec::new();
