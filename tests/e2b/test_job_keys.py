@@ -1,9 +1,15 @@
 """A job gets its own key, unless its variables name another service or payer."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
+from starlette.requests import Request
 
 from maxwell.api.auth_token import ReloadingToken
 from maxwell.config import ProcessConfig
+from maxwell.daemon.e2b.callers import Caller, Callers
+from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.job_variables import with_sandbox_access
 from maxwell.daemon.e2b.keys import JobKey, issue_job_key, issue_key, open_job_key, open_key
 from maxwell.engine.core.process_state import ProcessEntry
@@ -57,3 +63,14 @@ def test_job_is_billed_only_while_it_has_the_sandbox():
         change(sandbox)
     assert (total(owner.usage.models).calls, owner.usage.used_uj) == (2, 20)
     assert (owner.record().used_uj, owner.record().models) == (20, ())
+
+
+@pytest.mark.parametrize(
+    ("path", "parameters"), [("/templates/a/files/1", {"hash": "1"}), ("/snapshots", {})]
+)
+def test_isolated_job_gets_no_upload_link_or_snapshot_id(path, parameters):
+    callers = Callers(None, ReloadingToken(TOKEN), SimpleNamespace(clock=None), None)
+    request = Request({"type": "http", "method": "GET", "path": path, "path_params": parameters})
+    asyncio.run(callers.authorize(request, Caller(None, job=JobKey("a", 1, "", True))))
+    with pytest.raises(E2bError, match="--env E2B_API_KEY"):
+        asyncio.run(callers.authorize(request, Caller(None, job=JobKey("a", 1, "", False))))

@@ -101,10 +101,12 @@ class Callers:
         """
         job, path, is_read = caller.job, str(request.scope["path"]), request.method == "GET"
         is_about_images = "/templates" in path or path.endswith("/snapshots")
-        if job and is_about_images and not (is_read or job.is_trusted):
+        # An upload link replaces a build's files, and a snapshot's ID opens another sandbox's.
+        is_harmless = is_read and "hash" not in request.path_params and path != "/snapshots"
+        if job and is_about_images and not (is_harmless or job.is_trusted):
             raise E2bError(
                 HTTPStatus.FORBIDDEN,
-                "a confined or VM job can change templates only with `--env E2B_API_KEY`",
+                "a confined or VM job needs `--env E2B_API_KEY` to manage templates and snapshots",
             )
         connects = path.endswith(("/connect", "/resume"))
         if not ((name := request.path_params.get("id")) and (job or connects)):

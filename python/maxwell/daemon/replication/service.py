@@ -268,7 +268,9 @@ class LedgerService:
         jobs = [e for e in self._engine.processes.current.values() if selects(e.config.account)]
         for entry in jobs:
             if entry.kill_status is None:
-                self._kill(entry, status)
+                # The cause `kill_requested` would delete a sandbox's disk.
+                keeps_disk = entry.config.sandbox is not None and status is _MOVED
+                self._kill(entry, replace(status, cause="start_failed") if keeps_disk else status)
         return bool(jobs)
 
     def _set_extras(self, home: str, rows: Rows) -> None:

@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import tenant_disk_bytes
+from maxwell.daemon.services.sandbox_owners import is_over
 from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of, continue_job
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.suspension import delete_checkpoint
-from maxwell.errors import MaxwellError, VmError
+from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.grants.token import grant_of
 from maxwell.units import NS_PER_S
 
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 STABLE_NS: Final = 60 * NS_PER_S
 """A sandbox that fails this soon after a restart is stopped."""
 _DELETING_CAUSES: Final = frozenset({"kill_requested", "timeout", "run_ended"})
+_COMMAND_CAUSES: Final = frozenset({"exited", "signal", "wrong_answer", "judge_failed"})
 
 
 class SandboxKeeper:
@@ -106,6 +108,8 @@ class SandboxKeeper:
     def _before_resume(self, entry: ProcessEntry) -> None:
         if (sandbox := entry.config.sandbox) is None or (vm := entry.vm) is None:
             return
+        if entry.owner is not None and is_over(entry.owner):
+            raise NodeError(f"cannot resume sandbox {entry.name}: its job is ending", code="MX2005")
         self._check_permission(entry, runs=True)
         try:
             vm.disk = vm.disk or self._open_disk(entry, sandbox.disk)
@@ -135,9 +139,11 @@ class SandboxKeeper:
 
         self._kept_until_s.pop(entry, None)
         vm.is_preserved &= entry.kill_reason is None
-        if entry.kill_reason is None and (vm.is_preserved or _has_files(entry)):
+        # A client of the node API can give a sandbox its own command, which ends it.
+        is_done = status.cause in _COMMAND_CAUSES and entry.config.command[1:] != ("idle",)
+        if entry.kill_reason is None and (vm.is_preserved or (_has_files(entry) and not is_done)):
             return True
-        if vm.disk is None or status.cause in _DELETING_CAUSES:
+        if vm.disk is None or is_done or status.cause in _DELETING_CAUSES:
             delete_checkpoint(entry)
             if vm.disk is not None:
                 vm.disk.remove()

@@ -6,6 +6,7 @@ exit waits until its sandboxes have ended or left (`LastReplies`), so that its b
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from maxwell.daemon.storage.usage import usage_account
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.drivers.process.launch_setup import command_environment
-from maxwell.errors import NodeError
+from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.environment import configured_providers
 from maxwell.util.host_port import narrow_allowlist
 
@@ -37,7 +38,9 @@ class SandboxOwners:
         engine: AuctionEngine,
         persistent: PersistentState,
         kill: Callable[[ProcessEntry, ExitStatus], None],
+        stop_on_error: Callable[[ProcessEntry, MaxwellError | None], None],
     ) -> None:
+        self._stop_on_error = stop_on_error
         self._engine, self._persistent, self._kill = engine, persistent, kill
         self._owned: dict[ProcessEntry, None] = {}
         self._unmatched: dict[ProcessEntry, bool] = {}
@@ -49,7 +52,7 @@ class SandboxOwners:
         """Gives a new sandbox its job's payer, hosts and providers, or raises `NodeError`."""
         assert process.sandbox is not None
         job = self._engine.processes.by_name.get(name := process.sandbox.owner)
-        if job is None or _is_over(job) or job.config.sandbox or not job.config.command:
+        if job is None or is_over(job) or job.config.sandbox or not job.config.command:
             raise _not_running(name)
         config = job.config
         is_foreign = process.holder and process.account != config.account
@@ -82,7 +85,7 @@ class SandboxOwners:
     def use(self, request: UseSandbox) -> None:
         """Handles a request; raises `NodeError` (MX2002) if its job is not running."""
         job = self._find(request.job, request.registered_s)
-        if request.job and (job is None or _is_over(job)):
+        if request.job and (job is None or is_over(job)):
             raise _not_running(request.job)
         entry = self._engine.processes.by_name.get(request.sandbox)
         if entry is None or entry.exit_status or (sandbox := entry.config.sandbox) is None:
@@ -134,9 +137,11 @@ class SandboxOwners:
             self._engine.wake(job)
             config = job.config
             is_limited = config.energy_max_uj is not None or not config.funding.is_refilled
-            for entry in list(job.sandboxes.active) if _is_over(job) else ():
+            for entry in list(job.sandboxes.active) if is_over(job) else ():
                 self._end(entry, may_run=not (is_limited or config.home_account))
         for entry, is_ready in list(self._ending.items()):
+            if entry.owner is not None and not entry.owner.awaits_sandboxes:
+                continue  # Its job still runs, and could resume it outside its limits.
             if is_ready and not (entry.calls and entry.calls.gateway.in_flight):
                 del self._ending[entry]
                 if entry.exit_status is None:
@@ -151,14 +156,16 @@ class SandboxOwners:
             return
         is_paused = entry.is_paused_by_user and not sandbox.stop_reason
         if sandbox.stays or is_paused or sandbox.on_timeout == "pause":
-            self._engine.pauses.request(
-                entry, "pause", lambda _error: self._ending.update({entry: True}), "holder"
-            )
+            self._engine.pauses.request(entry, "pause", partial(self._on_pause, entry), "holder")
         else:
             reason = f"its job {sandbox.owner} has ended"
             # `SandboxKeeper` keeps the disk of one that could not run.
             cause = "start_failed" if sandbox.stop_reason else "kill_requested"
             self._kill(entry, ExitStatus("killed", cause, reason))
+
+    def _on_pause(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
+        self._stop_on_error(entry, error)
+        self._ending[entry] = True
 
     def _find(self, name: str, registered_s: float) -> ProcessEntry | None:
         job = self._engine.processes.by_name.get(name)
@@ -194,7 +201,8 @@ class SandboxOwners:
             del self._owned[entry]
 
 
-def _is_over(job: ProcessEntry) -> bool:
+def is_over(job: ProcessEntry) -> bool:
+    """Returns whether a job may no longer run sandboxes."""
     return job.awaits_sandboxes or energy_exhausted(job) is not None
 
 

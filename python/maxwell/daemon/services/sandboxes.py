@@ -44,7 +44,7 @@ class Sandboxes:
         self._engine = engine
         self._persistent = persistent
         self._kill = kill
-        self.owners: Final = SandboxOwners(engine, persistent, kill)
+        self.owners: Final = SandboxOwners(engine, persistent, kill, self._on_pause)
         self._clock = engine.clock.source
         self._expires_s: dict[ProcessEntry, float] = {}
         self._next_s = math.inf

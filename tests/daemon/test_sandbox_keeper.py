@@ -1,0 +1,98 @@
+"""What happens to a sandbox and its disk when its VM ends."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from maxwell.config.schema import ProcessConfig, SandboxConfig
+from maxwell.daemon.replication import service
+from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
+from maxwell.daemon.services.sandboxes import Sandboxes
+from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.vm_status import VmStatus
+from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
+from maxwell.errors import NodeError
+from maxwell.records.job_usage import JobUsage
+from maxwell.vm.disk.directory import save_baselines
+from maxwell.vm.kept_disks import kept_disks
+
+IDLE = ("/proc/self/exe", "idle")
+
+
+def kill(entry, status):
+    entry.kill_reason, entry.exit_status = status.reason, status
+
+
+@pytest.fixture
+def engine():
+    return Mock()
+
+
+@pytest.fixture
+def keeper(engine, tmp_path, monkeypatch):
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path))
+    return SandboxKeeper(engine, None, tmp_path, list, kill)
+
+
+def used_sandbox(keeper, command, **settings):
+    sandbox = SandboxConfig(timeout_ns=1, **settings)
+    config = ProcessConfig(name="box", account="default", command=command, sandbox=sandbox)
+    entry = ProcessEntry(1, config, NO_WORKLOAD)
+    entry.vm = VmStatus(backend="", is_emulated=True, image="")
+    keeper.add(entry)
+    save_baselines(entry.vm.disk.path, b"")
+    return entry
+
+
+@pytest.mark.parametrize(
+    ("command", "cause", "restarts"),
+    [(IDLE, "exited", True), (("make",), "vm_failed", True), (("make",), "exited", False)],
+)
+def test_finished_command_is_not_repeated(keeper, command, cause, restarts):
+    entry = used_sandbox(keeper, command)
+    entry.exit_status = ExitStatus("exited", cause, "")
+    assert (keeper.settle(entry), entry.vm.disk.path.exists()) == (restarts, restarts)
+    entry.vm.disk.release()
+
+
+def test_disk_is_kept_when_its_account_moves(engine, keeper):
+    entry = used_sandbox(keeper, IDLE)
+    engine.processes.current = {1: entry}
+    ledgers = SimpleNamespace(_engine=engine, _kill=kill)
+    service.LedgerService._stop_jobs(ledgers, bool, service._MOVED)
+    assert not keeper.settle(entry)
+    assert [disk.owner.job for disk in kept_disks()] == ["box"]
+    assert "maxwell recover" in entry.exit_status.reason
+
+
+@pytest.fixture
+def at_limit(engine, keeper):
+    """Yields the owners, and a sandbox that is pausing because its job has no energy left."""
+    config = ProcessConfig(name="job", account="default", command=("a",), energy_max_uj=1)
+    job = ProcessEntry(2, config, NO_WORKLOAD)
+    job.prior, engine.processes.by_name = JobUsage(1), {"job": job}
+    owners = Sandboxes(engine, Mock(), kill).owners
+    owners.add(entry := used_sandbox(keeper, IDLE, owner="job", on_timeout="pause"))
+    owners.poll()
+    yield owners, entry, engine.pauses.request.call_args.args[2]
+    entry.vm.disk.release()
+
+
+def test_job_at_its_limit_cannot_resume_its_sandbox(engine, at_limit):
+    owners, entry, on_paused = at_limit
+    on_paused(None)
+    owners.poll()
+    with pytest.raises(NodeError, match="job is ending"):
+        engine.pauses.before_resume(entry)
+    entry.owner.awaits_sandboxes = True
+    owners.poll()
+    assert entry.owner is None
+    engine.pauses.before_resume(entry)
+
+
+def test_failed_pause_does_not_leave_a_jobs_sandbox_running(engine, at_limit):
+    _, entry, on_paused = at_limit
+    on_paused(NodeError("the disk is full"))
+    engine.placement.kill.assert_called_once()
+    assert (entry.is_paused_by_user, entry.kill_reason) == (True, None)
