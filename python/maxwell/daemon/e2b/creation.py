@@ -125,7 +125,7 @@ class SandboxFactory:
             sandbox = await find_sandbox(caller.node, name)
         except NotFound:
             ended = await exit_of(caller.node, name)
-            if ended is None or _CLIENT_LEFT not in (ended.reason or ""):
+            if ended is None or ended.outcome != "killed":
                 raise
             return await self._submit(caller, body, template, seed + b"\0")  # The client is back.
         if submission.sandbox and submission.sandbox.labels == sandbox.settings.labels:

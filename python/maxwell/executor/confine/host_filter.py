@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.outbound.address_filter import destination, is_local, is_same_host, resolve
 from maxwell.outbound.errors import EACCES, OutboundError
@@ -15,7 +15,12 @@ if TYPE_CHECKING:
 
     from maxwell.outbound.egress_rules import EgressRules
 
-CLOSED: Final = "closed by the sandbox's client; see its allow_out and deny_out"
+
+class ClosedByClientError(OutboundError):
+    """The operator allows a host, but the sandbox's own rules do not."""
+
+    def __init__(self) -> None:
+        super().__init__(EACCES, "closed by the sandbox's client; see its allow_out and deny_out")
 
 
 class HostFilter(NamedTuple):
@@ -40,7 +45,7 @@ class HostFilter(NamedTuple):
                 raise OutboundError(EACCES, f"blocked by the sandbox; {self.advice.format(target)}")
             self.check_name(target.host)
             if not rules.permits(target.host):
-                raise OutboundError(EACCES, CLOSED)
+                raise ClosedByClientError
         addresses = resolve(target, local=True)
         for address in addresses:
             endpoint, is_private = Endpoint(address, target.port), is_local(address)
@@ -52,7 +57,7 @@ class HostFilter(NamedTuple):
                 raise _provider_error(target.host)
         if addresses := [one for one in addresses if rules.permits(target.host, one)]:
             return addresses
-        raise OutboundError(EACCES, CLOSED)
+        raise ClosedByClientError
 
     def check_name(self, host: str) -> None:
         """Raises `OutboundError` if a name is that of a model provider."""

@@ -19,7 +19,7 @@ from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.engine_link import EngineLink
-from maxwell.executor.confine.host_filter import CLOSED, HostFilter
+from maxwell.executor.confine.host_filter import ClosedByClientError, HostFilter
 from maxwell.executor.confine.init import Flow
 from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
@@ -130,7 +130,7 @@ class HttpProxy:
             if error.errno == EACCES:
                 self._link.report(f"{target}: {error.reason}")
             # A client that has closed its network expects requests to fail, not to be answered.
-            if server is None and (reply or error.reason != CLOSED):
+            if server is None and (reply or not isinstance(error, ClosedByClientError)):
                 raise
 
 
