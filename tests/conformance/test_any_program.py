@@ -72,7 +72,7 @@ def new_grant() -> str:
 
 
 def remote_url(daemon) -> str:
-    return "".join(re.search(r"(https://\S+/)\S*(#sha256=\w+)", daemon.log.read_text()).groups())
+    return "".join(re.findall(r"(https://\S+/)\S*(#sha256=\w+)", daemon.log.read_text())[-1])
 
 
 def ask(conversation: str = "", environ=os.environ) -> int:
