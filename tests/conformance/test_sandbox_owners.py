@@ -112,6 +112,13 @@ def test_paused_sandbox_passes_to_a_later_job_after_a_restart(node, tmp_path):
         assert "job has ended" in unpaid.stdout
 
 
+def test_sandbox_that_asks_to_stay_outlives_its_job(node, tmp_path):
+    source = "print(Sandbox.create(metadata={'maxwell.stay': 'true'}, **PATIENT).sandbox_id)"
+    name = submit(node, tmp_path, "leaves", "--wait", *python(source)).out.decode().strip()
+    assert (remaining(node), info(node, name).paused) == ([name], False)
+    assert Sandbox.kill(name, **operator_of(node))
+
+
 def test_crash_keeps_the_sandboxs_calls_on_the_jobs_bill(node, tmp_path):
     source = "box = Sandbox.create(**PATIENT); call(box); box.pause(); open('done', 'w')"
     submit(node, tmp_path, "lost", "--spend-max", "1USD", *python(source + "; signal.pause()"))

@@ -179,7 +179,7 @@ class Placement(Subsystem):
         if not entry.capabilities.needs_cell:
             self._start_without_cell(entry)
             return
-        if (entry.vm is not None and entry.vm.stop_reason) or (
+        if entry.stop_reason or (
             entry.awaits_resume and not self._engine.driver_of(entry.config).has_checkpoint(entry)
         ):
             self._leave_queues(entry)

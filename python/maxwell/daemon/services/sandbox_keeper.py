@@ -76,14 +76,15 @@ class SandboxKeeper:
         if entry.restarts and not _has_files(entry):
             self._end(entry, "it has no disk to restart from")
         elif sandbox.stop_reason:
-            vm.stop_reason, self._kept_until_s[entry] = sandbox.stop_reason, sandbox.kept_until_s
+            entry.stop_reason = sandbox.stop_reason
+            self._kept_until_s[entry] = sandbox.kept_until_s
         else:
             try:
                 self._check_permission(entry, runs=not entry.is_paused_by_user)
             except MaxwellError as error:  # Not stored, because the next boot checks again.
                 entry.paused_by = entry.paused_by or "holder"
-                vm.stop_reason = f"{error.message}; {error.hint}; its files are kept until then"
-                self._engine.warn(f"{entry.name} is paused: {vm.stop_reason}")
+                entry.stop_reason = f"{error.message}; {error.hint}; its files are kept until then"
+                self._engine.warn(f"{entry.name} is paused: {entry.stop_reason}")
 
     def _open_disk(self, entry: ProcessEntry, name: str) -> LiveDisk:
         from maxwell.vm.kept_disks import DiskOwner, LiveDisk
@@ -114,8 +115,8 @@ class SandboxKeeper:
         try:
             vm.disk = vm.disk or self._open_disk(entry, sandbox.disk)
         except OSError as error:
-            raise VmError(vm.stop_reason, code="MX2105") from error
-        vm.stop_reason = ""
+            raise VmError(entry.stop_reason, code="MX2105") from error
+        entry.stop_reason = ""
         _configure(entry, stop_reason="", kept_until_s=0.0)
         self._kept_until_s.pop(entry, None)
 
@@ -167,7 +168,7 @@ class SandboxKeeper:
         state = continuation_of(entry)
         if not entry.placed and entry.continuation is not None:
             state = replace(entry.continuation, checkpoint=state.checkpoint)
-        if vm.stop_reason and entry.config.funding.is_refilled:
+        if entry.stop_reason and entry.config.funding.is_refilled:
             state = replace(state, balance_credits=entry.config.funds_uj, is_paused=False)
         usage, entry.continuation = entry.usage, state
         self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
@@ -181,7 +182,7 @@ class SandboxKeeper:
         new = engine.add(entry.config, entry.admitted, number=entry.number)
         continue_job(new, state, self._checkpoints)
         assert new.vm is not None
-        new.vm.disk, new.vm.stop_reason = vm.disk, vm.stop_reason
+        new.vm.disk, new.stop_reason = vm.disk, entry.stop_reason
         new.restarts, new.prior, new.conversations = entry.restarts, usage, entry.conversations
         new.folder, new.registered_s = entry.folder, entry.registered_s
         new.paused_by, new.last_ports = entry.paused_by, entry.last_ports
@@ -212,12 +213,11 @@ class SandboxKeeper:
     def _stop(self, entry: ProcessEntry, why: str) -> None:
         from maxwell.vm.kept_disks import RETENTION_DAYS
 
-        assert entry.vm is not None
         until_s = self._engine.clock.source.wall_s() + RETENTION_DAYS * 86_400
         date = datetime.fromtimestamp(until_s, UTC).isoformat(timespec="minutes")
-        entry.vm.stop_reason = f"{why}; its files are kept until {date}"
+        entry.stop_reason = f"{why}; its files are kept until {date}"
         entry.paused_by, self._kept_until_s[entry] = entry.paused_by or "holder", until_s
-        _configure(entry, stop_reason=entry.vm.stop_reason, kept_until_s=until_s)
+        _configure(entry, stop_reason=entry.stop_reason, kept_until_s=until_s)
 
 
 def _configure(entry: ProcessEntry, **changes: object) -> None:

@@ -169,7 +169,7 @@ def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:
         owner=sandbox.owner,
         stays=sandbox.stays,
         is_stopping=entry.is_stopping or entry.kill_status is not None,
-        stop_reason="" if entry.vm is None else entry.vm.stop_reason,
+        stop_reason=entry.stop_reason,
     )
 
 

@@ -39,8 +39,6 @@ class VmStatus(msgspec.Struct, kw_only=True):
     """The model gateway port in a restored guest's environment."""
     disk: LiveDisk | None = None
     """A sandbox's disk directory, which outlasts the process."""
-    stop_reason: str = ""
-    """Why a sandbox cannot run. It stays pending until it is resumed."""
 
     @property
     def is_on_disk(self) -> bool:
