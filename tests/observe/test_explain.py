@@ -13,11 +13,14 @@ from rich.console import Console
 from maxwell.observe.exit_explanation import (
     RULES,
     explain_process,
+    explain_record,
     explanation_json,
     opening_credits,
 )
 from maxwell.observe.explain_text import explanation_view
 from maxwell.observe.report import Report
+from maxwell.records.job_usage import SandboxBill
+from maxwell.records.run_metrics import VmRecord
 from maxwell.records.status_snapshot import Outcome
 
 if TYPE_CHECKING:
@@ -134,3 +137,19 @@ def test_explanation_serializes_to_json(report: Report) -> None:
     balances = data["balances"]
     assert isinstance(balances, list)
     assert len(balances) > 10
+
+
+def facts_with(report: Report, **changes: object) -> str:
+    process = msgspec.structs.replace(report.process("leech"), **changes)
+    return " ".join(explain_record(process, report.history.process("leech")).what_happened)
+
+
+@pytest.mark.parametrize("metered_by", ["", "control group v2"])
+def test_job_explanation_includes_its_sandboxes(report: Report, metered_by: str) -> None:
+    facts = facts_with(report, metered_by=metered_by, sandboxes=SandboxBill(local_uj=21_800_000))
+    assert "Its sandboxes used 21.8 J of the job's" in facts
+
+
+def test_sandbox_explanation_omits_its_idle_command(report: Report) -> None:
+    vm = VmRecord(image="default", command="/proc/self/exe idle", backend="")
+    assert facts_with(report, vm=vm).startswith("It ran a sandbox in a VM")

@@ -190,6 +190,9 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
     else:
         rule, facts = RULES[process.outcome], _describe_exit(process)
         alternatives = _counterfactuals(process, spending, income)
+    if process.sandboxes is not None:
+        part, used = joules(process.sandboxes.used_uj), joules(process.used_uj)
+        facts.append(f"Its sandboxes used {part} of the job's {used}.")
     if history.refused:
         facts.append(
             f"{_pluralize(history.refused, 'result')} {'was' if history.refused == 1 else 'were'} "

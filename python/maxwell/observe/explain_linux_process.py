@@ -120,7 +120,8 @@ def what_happened(process: ProcessRecord) -> list[str]:
     if vm := process.vm:
         command = vm.command if vm.command.isprintable() else repr(vm.command)[1:-1]
         backend = f", on {vm.backend}" if vm.backend else ""
-        facts.insert(0, f"It ran `{command}` in a VM with image {vm.image}{backend}.")
+        what = "a sandbox" if command == "/proc/self/exe idle" else f"`{command}`"
+        facts.insert(0, f"It ran {what} in a VM with image {vm.image}{backend}.")
     if process.energy_basis is not None:
         facts.append(f"Energy: {energy_method(process)}.")
     facts += [f"{line}." for line in gpu_lines(process.gpu, process.energy_uj)]
