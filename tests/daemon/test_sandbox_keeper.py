@@ -1,11 +1,14 @@
 """What happens to a sandbox and its disk when its VM ends."""
 
+import asyncio
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import replace
 
 from maxwell.config.schema import ProcessConfig, SandboxConfig
+from maxwell.daemon.e2b import restarts as e2b_restarts
 from maxwell.daemon.replication import service
 from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
 from maxwell.daemon.services.sandboxes import Sandboxes
@@ -96,3 +99,30 @@ def test_failed_pause_does_not_leave_a_jobs_sandbox_running(engine, at_limit):
     on_paused(NodeError("the disk is full"))
     engine.placement.kill.assert_called_once()
     assert (entry.is_paused_by_user, entry.kill_reason) == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("account", "advice"),
+    [
+        ("grant:00aa", "`maxwell grant limit 00aa --energy TOTAL`"),
+        ("lab", "`maxwell account fund lab ENERGY`"),
+        ("default", "`maxwell up --power` or `--budget`"),
+    ],
+)
+def test_advice_for_lack_of_funds_fits_the_payer(engine, keeper, account, advice):
+    entry = used_sandbox(keeper, IDLE)
+    entry.config = replace(entry.config, account=account)
+    entry.exit_status = ExitStatus("bankrupt", "budget_exhausted", "")
+    engine.clock.source.wall_s.return_value = 0
+    keeper._handle_failure(entry)
+    entry.vm.disk.release()
+    assert advice in entry.stop_reason
+
+
+@pytest.mark.parametrize("owner", ["", "job"])
+def test_stopped_sandbox_says_how_to_get_its_files_after_its_job(monkeypatch, owner):
+    box = Mock(settings=Mock(is_stopping=False, stop_reason="no funds", owner=owner))
+    monkeypatch.setattr(e2b_restarts, "find_sandbox", AsyncMock(return_value=box))
+    with pytest.raises(e2b_restarts.Stopped, match="`connect` resumes it") as raised:
+        asyncio.run(e2b_restarts.require_unstopped(box))
+    assert ("maxwell recover" in str(raised.value)) == bool(owner)

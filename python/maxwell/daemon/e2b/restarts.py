@@ -63,6 +63,8 @@ async def require_unstopped(sandbox: Sandbox) -> Sandbox:
         await asyncio.sleep(0.1)
     if reason := sandbox.settings.stop_reason:
         message = f"sandbox {sandbox.id} cannot run: {reason}; `connect` resumes it"
+        if sandbox.settings.owner:
+            message += "; if it ends with its job first, `maxwell recover` has its files"
         raise Stopped(HTTPStatus.BAD_GATEWAY, message)
     return sandbox
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import tenant_disk_bytes
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.sandbox_owners import is_over
 from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of, continue_job
@@ -21,7 +22,7 @@ from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.suspension import delete_checkpoint
 from maxwell.errors import MaxwellError, NodeError, VmError
-from maxwell.grants.token import grant_of
+from maxwell.grants.token import PREFIX, grant_of
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -204,8 +205,7 @@ class SandboxKeeper:
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
         if status.outcome == "bankrupt":
-            command = "maxwell grant limit" if entry.config.holder else "maxwell account fund"
-            remedy = "raise its limit" if entry.limit_reached else f"add funds with `{command}`"
+            remedy = "raise its limit" if entry.limit_reached else _funding_advice(entry.config)
             self._stop(entry, f"{status.reason}; the node's operator can {remedy}")
         elif is_unusable or not (had_memory and is_stable):
             self._stop(entry, status.reason)
@@ -218,6 +218,16 @@ class SandboxKeeper:
         entry.stop_reason = f"{why}; its files are kept until {date}"
         entry.paused_by, self._kept_until_s[entry] = entry.paused_by or "holder", until_s
         _configure(entry, stop_reason=entry.stop_reason, kept_until_s=until_s)
+
+
+def _funding_advice(config: ProcessConfig) -> str:
+    if config.home_account:
+        return "add funds to the account or grant of its job"
+    if grant := grant_of(config.account):
+        return f"add funds with `maxwell grant limit {grant.removeprefix(PREFIX)} --energy TOTAL`"
+    if config.account == DEFAULT_ACCOUNT:
+        return "raise `maxwell up --power` or `--budget`"
+    return f"add funds with `maxwell account fund {config.account} ENERGY`"
 
 
 def _configure(entry: ProcessEntry, **changes: object) -> None:
