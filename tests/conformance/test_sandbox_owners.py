@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, cli, deploy
+from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, cli, deploy
 from conformance.sandbox_clients import E2B, operator_of, tenant_of
 from conformance.test_any_program import remote_url
 from conformance.test_sandbox_api import CALL_MODEL
@@ -97,6 +97,21 @@ def test_energy_limit_stops_the_job_and_its_sandbox(node, tmp_path):
     job = info(node, "busy")
     assert (job.cause, remaining(node)) == ("energy_max", []), done.err
     assert 50e6 < job.used_uj <= 60e6
+
+
+def test_sandbox_stops_at_the_funds_of_a_pausable_job(node, tmp_path):
+    source = f"""
+box = Sandbox.create(**PATIENT)
+try:
+    box.commands.run("echo kept > work; sync; yes >/dev/null", **PATIENT)
+except Exception as error:
+    assert "maxwell fund pausable" in str(error), error
+os.system("{sys.executable} -m maxwell fund pausable 1kJ --node {node.state} >&2")
+print(Sandbox.connect(box.sandbox_id, **PATIENT).files.read("work"), end="")
+"""
+    options = ("--wait", "--funds", f"{15 * CORE_POWER_MW}mJ", "--on-exhausted", "pause")
+    done = submit(node, tmp_path, "pausable", *options, *python(source))
+    assert done.out == b"kept\n", done.err
 
 
 def test_paused_sandbox_passes_to_a_later_job_after_a_restart(node, tmp_path):
