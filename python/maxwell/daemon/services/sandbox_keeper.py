@@ -19,7 +19,7 @@ from maxwell.daemon.services.sandbox_owners import is_over
 from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of, continue_job
 from maxwell.engine.core.process_state import ExitStatus
-from maxwell.engine.core.spending_limits import OWNER_EXHAUSTED
+from maxwell.engine.core.spending_limits import owner_exhausted
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.suspension import delete_checkpoint
 from maxwell.errors import MaxwellError, NodeError, VmError
@@ -205,10 +205,12 @@ class SandboxKeeper:
             self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
-        if status.reason.startswith(OWNER_EXHAUSTED):
-            self._stop(entry, status.reason)
-        elif status.outcome == "bankrupt":
+        if status.outcome == "bankrupt":
             remedy = "raise its limit" if entry.limit_reached else _funding_advice(entry.config)
+            assert entry.config.sandbox is not None
+            job = self._engine.processes.by_name.get(name := entry.config.sandbox.owner)
+            if owner_exhausted(self._engine.economy.ledger, job):
+                remedy = f"add funds with `maxwell fund {name} ENERGY`"
             self._stop(entry, f"{status.reason}; the node's operator can {remedy}")
         elif is_unusable or not (had_memory and is_stable):
             self._stop(entry, status.reason)

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 GRACE_NS: Final = 5_000_000_000
 """Time between SIGTERM and SIGKILL."""
-OWNER_EXHAUSTED: Final = "its job's funds are used up"
 
 
 def without_reserve(credits: int, held: int) -> int:
@@ -66,17 +65,16 @@ def _at_limit(entry: ProcessEntry, limit_uj: int) -> ExitStatus:
     return ExitStatus("bankrupt", "energy_max", text)
 
 
-def owner_exhausted(ledger: Ledger, sandbox: ProcessEntry) -> ExitStatus | None:
+def owner_exhausted(ledger: Ledger, job: ProcessEntry | None) -> ExitStatus | None:
     """Returns the exit status of a sandbox that has used up the fixed funds of a pausable job.
 
     Any other job ends at that point, and its sandboxes with it.
     """
-    job = sandbox.owner
     if job is None or job.config.on_broke != "pause" or job.config.funding.is_refilled:
         return None
     if not job.is_alive or job.funds.balance(ledger) > job.sandboxes.bill().local_uj:
         return None
-    return out_of_funds(f"{OWNER_EXHAUSTED}; add more with `maxwell fund {job.name} ENERGY`")
+    return out_of_funds("its job's funds are used up")
 
 
 def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
