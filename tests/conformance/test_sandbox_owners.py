@@ -92,11 +92,17 @@ print(*call(box, 12), box.sandbox_id, os.environ["E2B_API_KEY"])
 
 
 def test_energy_limit_stops_the_job_and_its_sandbox(node, tmp_path):
-    source = "Sandbox.create(**PATIENT).commands.run('yes >/dev/null', **PATIENT)"
+    source = """
+print((box := Sandbox.create(**PATIENT)).sandbox_id)
+box.commands.run("echo paid >work; sync; yes >/dev/null", **PATIENT)
+"""
     done = submit(node, tmp_path, "busy", "--wait", "--energy-max", "60J", *python(source))
     job = info(node, "busy")
     assert (job.cause, remaining(node)) == ("energy_max", []), done.err
     assert 50e6 < job.used_uj <= 60e6
+    _, _, advice = info(node, done.out.decode().strip()).reason.partition("`maxwell recover ")
+    assert cli("recover", advice.split()[0], "--to", tmp_path / "got").code == 0
+    assert [path.read_text() for path in tmp_path.glob("got/**/work")] == ["paid\n"]
 
 
 def test_sandbox_stops_at_the_funds_of_a_pausable_job(node, tmp_path):

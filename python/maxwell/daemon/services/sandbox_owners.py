@@ -160,7 +160,8 @@ class SandboxOwners:
         else:
             reason = f"its job {sandbox.owner} has ended"
             # `SandboxKeeper` keeps the disk of one that could not run.
-            cause = "start_failed" if sandbox.stop_reason else "kill_requested"
+            is_unfunded = (job := entry.owner) and (job.was_cut_short or energy_exhausted(job))
+            cause = "start_failed" if sandbox.stop_reason or is_unfunded else "kill_requested"
             self._kill(entry, ExitStatus("killed", cause, reason))
 
     def _on_pause(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
