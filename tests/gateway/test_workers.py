@@ -11,13 +11,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.gateway.engine.supervision import worker_handle
+from maxwell.gateway.engine.supervision import worker_handle, worker_scaling
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
-from maxwell.gateway.engine.supervision.worker_scaling import Change, WorkerLoad, WorkerScaling
+from maxwell.gateway.engine.supervision.worker_scaling import WorkerLoad, WorkerScaling
 from maxwell.gateway.shared.billing_ipc import Load
 from maxwell.gateway.worker.serving import server
 from maxwell.gateway.worker.serving.turns import Share, Turns
-from maxwell.records.energy_cost_pair import NOTHING
 
 from .conftest import ThreadProcess
 from .engine import BODY, CHAT, costs, running
@@ -55,12 +54,10 @@ class Reports:
         assert pool.read(pool.serving[0]) == []
 
     def split(self, engine):
-        """Saturates the only worker until it has been asked to give up half of its jobs."""
-        pool = engine.process.workers
-        pool.scaling.workers_max = 2
+        """Saturates the only worker, and returns a new job, which gets a second one."""
+        engine.process.workers.scaling.workers_max = 2
         self.send(engine, 100, 3)
-        engine.until(lambda: pool.serving[1].load.reported_at is not None)
-        self.send(engine, 100)
+        return engine.job()
 
 
 @pytest.fixture
@@ -79,64 +76,55 @@ def started(engine, count):
 def test_two_workers_carry_separate_jobs_and_a_crash_ends_only_its_calls(provider, reports):
     with running(GatewayProcess(reports), provider) as engine:
         pool = engine.process.workers
-        (moved, staying), connections = started(engine, 2)
+        (staying,), connections = started(engine, 1)
         assert pool.load().workers == 1
-        reports.split(engine)
-        engine.until(lambda: pool._homes.get(moved.number) is pool.serving[1])
+        added = reports.split(engine)
+        assert pool._homes[added.number] is pool.serving[1]
         assert pool._homes[staying.number].pid == pool.serving[0].pid
         assert (pool.load().workers, pool.load().is_saturated) == (2, True)
         # Each connection serves either job, whichever worker has accepted it.
         for connection in (*connections, engine.connect()):
-            assert [engine.call(job, connection) for job in (moved, staying)] == [200, 200]
-        lost, waiting = engine.hold(moved), engine.hold(staying)
-        reserved = moved.purse.reserved.cost_microusd
-        os.kill(pool._homes[moved.number].pid, signal.SIGKILL)
-        engine.until(lambda: not moved.in_flight)
+            assert [engine.call(job, connection) for job in (added, staying)] == [200, 200]
+        lost, waiting = engine.hold(added), engine.hold(staying)
+        reserved = added.purse.reserved.cost_microusd
+        engine.until(lambda: pool.serving[1].load.reported_at is not None)
+        os.kill(pool._homes[added.number].pid, signal.SIGKILL)
+        engine.until(lambda: not added.in_flight)
         with pytest.raises(ConnectionError):
             lost.getresponse()
         provider.released.set()
         assert engine.run(waiting.getresponse).status == 200
-        assert engine.post(moved.key, through=moved).status_code == 200
-        assert costs(moved) == [(6, 5 * CHAT_MICROUSD + reserved)]
-        assert costs(staying) == [(5, 5 * CHAT_MICROUSD)]
+        assert engine.post(added.key, through=added).status_code == 200
+        assert costs(added) == [(4, 3 * CHAT_MICROUSD + reserved)]
+        assert costs(staying) == [(4, 4 * CHAT_MICROUSD)]
+        assert pool.load().workers == 2
 
 
-def test_job_moves_between_calls_with_its_keys_and_conversations(provider, reports, monkeypatch):
-    monkeypatch.setattr(server, "_RETRY_S", 0.01)
-    steps = []
+def test_batch_is_spread_at_once_and_an_empty_worker_retires(provider, reports, monkeypatch):
+    monkeypatch.setattr(server, "_RETIRE_S", 0.01)
+    monkeypatch.setattr(worker_scaling, "JOBS_PER_WORKER", 2)
     with running(ThreadProcess(reports), provider) as engine:
         pool = engine.process.workers
-        job, other = engine.job(on_step=steps.append), engine.job()
-        part = engine.post(job.key, "/parts", {}).json()["OPENAI_API_KEY"]
-        waiting = engine.hold(job)
-        assert engine.post(other.key).status_code == 200
-        reports.split(engine)
-        assert [worker.load.job_count for worker in pool.serving] == [2, 0]
-        provider.released.set()
-        engine.run(waiting.getresponse).read()
-        engine.until(lambda: pool.serving[1].load.job_count)
+        pool.scaling.workers_max = 2
+        jobs, (connection, *_) = started(engine, 6)
+        assert [worker.load.job_count for worker in pool.serving] == [3, 3]
         large = BODY | {"messages": [{"role": "user", "content": "x" * 700_000}], "max_tokens": 1}
-        for key, through in [(part, None), (job.key, job)] * 2:
-            assert engine.post(key, body=large, through=through).status_code == 200
-        assert engine.post(job.key[:-1] + "x").status_code == 401
-
-        reports.now += 10
-        reports.send(engine, 1)
-        reports.now += 60
-        reports.send(engine, 1)
+        for job in jobs[1:3]:
+            assert engine.post(job.key, body=large).status_code == 200
+        for job in [job for job in jobs if pool._homes[job.number] is pool.serving[1]]:
+            assert len(pool.serving) == 2
+            job.close()
+            for _ in range(2):
+                reports.now += 60
+                reports.send(engine, 1)
         engine.until(lambda: pool.load().workers == 1)
-        assert engine.call(job, waiting) == 200
-        settled = [step for step in steps if step.step == "settled"]
-        assert [step.call.conversation for step in settled] == [1, 2, 3, 4, 5, 6]
-        assert len({step.number for step in settled}) == 6
-        assert job.purse.reserved == NOTHING
+        assert engine.call(jobs[0], connection) == 200
 
 
 def test_every_worker_forgets_a_job_that_has_ended(provider, reports):
     with running(ThreadProcess(reports), provider) as engine:
         jobs, _ = started(engine, 2)
-        reports.split(engine)
-        engine.until(lambda: engine.process.workers.serving[1].load.job_count)
+        jobs.append(reports.split(engine))
         late = engine.job()
         for job in jobs:
             job.close()
@@ -151,20 +139,19 @@ def test_worker_that_starts_while_a_job_ends_does_not_wait_for_that_job(provider
         ending.stop()
         reports.split(engine)
         ending.close()
+        pool.scaling.workers_max = 1
         pool.serving[0].control._socket.shutdown(socket.SHUT_RDWR)
         engine.until(lambda: pool.load().workers == 1)
         assert engine.post(ending.key).status_code == 401
 
 
-def test_unread_body_does_not_keep_a_job_from_moving(provider, reports):
+def test_unread_body_closes_the_connection(provider, reports):
     with running(ThreadProcess(reports), provider) as engine:
         (job, _), (connection, _) = started(engine, 2)
         headers = {"x-api-key": job.key, "content-encoding": "br", "content-length": "2"}
         connection.request("POST", CHAT, None, headers)
         with engine.run(connection.getresponse) as response:
             assert (response.status, response.will_close) == (400, True)
-        reports.split(engine)
-        engine.until(lambda: engine.process.workers.serving[1].load.job_count)
 
 
 def test_pipelined_requests_are_answered_in_order(provider):
@@ -189,44 +176,34 @@ def test_stream_to_an_http_1_0_client_ends_with_the_connection(provider):
             assert engine.run(stream.read).endswith(b"data: [DONE]\n\n")
 
 
-def worker(percent, jobs=(), now=0):
-    load = WorkerLoad(len(jobs), dict.fromkeys(jobs, now))
+def worker(percent, job_count):
+    load = WorkerLoad(job_count)
     for _ in range(3):
-        load.record(Load(percent), now)
+        load.record(Load(percent), 0)
     return SimpleNamespace(load=load)
 
 
 @pytest.mark.parametrize(
-    ("percents", "job_count", "expected"),
+    ("loads", "expected"),
     [
-        ([69], 9, Change()),
-        ([100], 1, Change()),
-        ([100], 2, Change(adds_worker=True)),
-        ([100, 90], 9, Change(adds_worker=True)),
-        ([100, 90, 80], 9, Change()),
-        ([100, 0], 8, Change(releases=[0, 2, 4, 6])),
-        ([100, 90, 50], 8, Change(releases=[0, 4])),
+        ([(69, 127)], 0),
+        ([(70, 1)], "new"),
+        ([(100, 9), (0, 128)], "new"),
+        ([(100, 1), (50, 9)], 1),
+        ([(100, 9), (90, 8), (80, 9)], 1),
     ],
 )
-def test_saturated_worker_sheds_jobs_or_gets_help(percents, job_count, expected):
-    workers = [worker(percent, range(job_count)) for percent in percents]
-    assert WorkerScaling(3).decide(workers, workers[0], 0) == expected
+def test_new_job_avoids_full_workers(loads, expected):
+    scaling, workers = WorkerScaling(3), [worker(*load) for load in loads]
+    chosen = "new" if scaling.needs_worker(workers, 0) else workers.index(scaling.place(workers, 0))
+    assert chosen == expected
 
 
-def test_job_that_never_pauses_gets_its_worker_to_itself():
-    busy, spare = worker(100, range(2)), worker(0)
-    busy.load.leaving.add(0)
-    assert WorkerScaling(2).decide([busy, spare], busy, 0) == Change(releases=[1])
-
-
-def test_old_reports_and_idle_jobs_add_no_worker():
-    busy = worker(100, range(9))
-    assert not busy.load.is_saturated(4)
-    for _ in range(3):
-        assert WorkerScaling(3).decide([busy], busy, 61) == Change()
-        busy.load.record(Load(100), 61)
-    assert busy.load.is_saturated(61)
-    assert WorkerScaling(3).decide([busy], busy, 61) == Change()
+def test_no_worker_is_added_for_an_old_report_or_soon_after_a_failed_start():
+    scaling = WorkerScaling(3)
+    assert not scaling.needs_worker([worker(100, 9)], 4)
+    scaling.on_failure(0)
+    assert [scaling.needs_worker([worker(0, 128)], now) for now in (9, 10)] == [False, True]
 
 
 def test_quiet_job_and_small_request_overtake_a_backlog():

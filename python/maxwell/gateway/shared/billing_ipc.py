@@ -153,18 +153,12 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     conversations: list[ConversationState] = []
     last_conversation: int = 0
     """The highest number that a conversation of the job has had."""
-    state: bytes = b""
-    """`Released.state`, if the job comes from another worker."""
 
 
 class Elsewhere(msgspec.Struct, tag="elsewhere"):
     """Announces a job of another worker. `prefix` is empty if it may use only its Unix socket."""
 
     prefix: str
-
-
-class Release(msgspec.Struct, tag="release"):
-    """Asks a worker to give up a job as soon as it has no request in progress."""
 
 
 class Retire(msgspec.Struct, tag="retire"):
@@ -325,13 +319,6 @@ class Sync(msgspec.Struct, tag="sync"):
     id: int
 
 
-class Released(msgspec.Struct, tag="released"):
-    """The reply to `Release`."""
-
-    state: bytes
-    """The job's conversations and caches. Only workers decode them."""
-
-
 class Load(msgspec.Struct, tag="load", frozen=True):
     """Reports a worker's latest second; see `GatewayLoad`."""
 
@@ -340,7 +327,7 @@ class Load(msgspec.Struct, tag="load", frozen=True):
     longest_wait_ms: int = 0
 
 
-Instruction: TypeAlias = Setup | Close | Elsewhere | Release | Retire | Handover
+Instruction: TypeAlias = Setup | Close | Elsewhere | Retire | Handover
 ToGateway: TypeAlias = Instruction | Granted
 ToOwner: TypeAlias = (
     Reserve
@@ -354,7 +341,6 @@ ToOwner: TypeAlias = (
     | Join
     | Closed
     | Sync
-    | Released
     | Load
     | Handover
 )

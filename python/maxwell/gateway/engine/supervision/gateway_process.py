@@ -211,7 +211,7 @@ class GatewayProcess:
         return subprocess.Popen(  # noqa: S603 - the arguments are trusted
             [sys.executable, "-P", "-m", "maxwell.gateway.main", *map(str, descriptors)],
             pass_fds=descriptors,
-            # Loop detection keeps hashes, which a job takes along to another worker.
+            # Loop detection keeps hashes, which must outlive a worker that crashes.
             env=os.environ | {"PYTHONHASHSEED": str(self._hash_seed)},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

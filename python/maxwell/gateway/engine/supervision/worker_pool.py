@@ -1,15 +1,13 @@
 """Keeps track of the gateway's workers and of the jobs that each of them serves.
 
 Every worker accepts connections from the same listener, and hands those of other workers' jobs
-over through the engine. A job moves between its calls, with its connections and its caches.
+over through the engine. A job stays with its worker unless that worker crashes.
 """
 
 from __future__ import annotations
 
 import os
 from typing import TYPE_CHECKING, Final
-
-from msgspec.structs import replace
 
 from maxwell.gateway.engine.supervision.worker_scaling import WORKERS_MAX, WorkerScaling
 from maxwell.gateway.shared.billing_ipc import (
@@ -19,8 +17,6 @@ from maxwell.gateway.shared.billing_ipc import (
     Granted,
     Handover,
     Load,
-    Release,
-    Released,
     Retire,
     Sync,
 )
@@ -45,7 +41,7 @@ class WorkerPool:
     Attributes:
         serving: the workers that can take jobs, oldest first.
         running: all workers, by the descriptor of their control connection.
-        unplaced: the jobs that need a worker, each with the state that its last one released.
+        unplaced: the jobs whose worker has crashed.
     """
 
     def __init__(self, clock: Clock, spawn: Callable[[], WorkerHandle | None]) -> None:
@@ -53,16 +49,12 @@ class WorkerPool:
         self._spawn = spawn
         self._homes: dict[int, WorkerHandle] = {}
         self._prefixes: dict[int, str] = {}
-        self._origins: dict[int, WorkerHandle] = {}
-        """The worker that each moving job has left."""
         self._handovers: list[tuple[int, Handover, socket.socket]] = []
         self._exited_cpu_ns = 0
         self.scaling: Final = WorkerScaling(min(WORKERS_MAX, len(os.sched_getaffinity(0))))
         self.serving: Final[list[WorkerHandle]] = []
         self.running: Final[dict[int, WorkerHandle]] = {}
-        self.unplaced: Final[dict[int, bytes]] = {}
-        self._retiring: set[WorkerHandle] = set()
-        """The workers that still have jobs to release."""
+        self.unplaced: Final[set[int]] = set()
 
     @property
     def cpu_ns(self) -> int:
@@ -95,13 +87,18 @@ class WorkerPool:
                 worker.send(number, Elsewhere(prefix))
 
     def place(self, number: int, setup: Setup, listener: socket.socket | None) -> None:
-        """Gives a job to a serving worker."""
-        state, origin = self.unplaced.pop(number, b""), self._origins.pop(number, None)
-        others = [worker for worker in self.serving if worker is not origin] or self.serving
-        home = self.scaling.place(others, self._clock.monotonic_s())
+        """Gives a job to a serving worker, or to a new one if they are all full."""
+        self.unplaced.discard(number)
+        now = self._clock.monotonic_s()
+        if self.scaling.needs_worker(self.serving, now):
+            if (added := self._spawn()) is None:
+                self.scaling.on_failure(now)
+            else:
+                self.add_worker(added)
+        home = self.scaling.place(self.serving, now)
         self._homes[number] = home
         home.load.job_count += 1
-        home.send(number, replace(setup, state=state), listener)
+        home.send(number, setup, listener)
         if number not in self._prefixes:
             self._prefixes[number] = "" if setup.is_key_restored else job_prefix(setup.key)
         for worker in self.running.values():
@@ -111,8 +108,8 @@ class WorkerPool:
     def forget(self, number: int) -> None:
         """Removes a job that has ended."""
         self._leave(number)
-        for table in (self._prefixes, self._origins, self.unplaced):
-            table.pop(number, None)
+        self._prefixes.pop(number, None)
+        self.unplaced.discard(number)
 
     def send(self, number: int, message: ToGateway) -> None:
         """Sends a job's message, unless it has no worker. Every worker learns of its end."""
@@ -133,17 +130,13 @@ class WorkerPool:
                 worker.send(number, Granted(message.id, None))
             elif isinstance(message, Load):
                 worker.load.record(message, now)
-                self._rebalance(worker, now)
+                if (spare := self.scaling.spare(self.serving, now)) is not None:
+                    self.serving.remove(spare)
+                    spare.send(NO_JOB, Retire())
             elif isinstance(message, Handover):
                 if (client := worker.control.take_attachment()) is not None:
                     self._handovers.append((number, message, client))
-            elif self._homes.get(number) is not worker:
-                continue  # The job has ended.
-            elif isinstance(message, Released):
-                self._leave(number)
-                self.unplaced[number], self._origins[number] = message.state, worker
-            else:
-                worker.load.active_at[number] = now
+            elif self._homes.get(number) is worker:  # Otherwise, the job has ended.
                 for_jobs.append((number, message))
         return for_jobs
 
@@ -165,50 +158,17 @@ class WorkerPool:
     def _leave(self, number: int) -> None:
         if (home := self._homes.pop(number, None)) is not None:
             home.load.job_count -= 1
-            home.load.active_at.pop(number, None)
-            home.load.leaving.discard(number)
-            self._stop_if_empty(home)
-
-    def _jobs_of(self, worker: WorkerHandle) -> list[int]:
-        return [number for number, home in self._homes.items() if home is worker]
-
-    def _rebalance(self, reporter: WorkerHandle, now: float) -> None:
-        if reporter not in self.serving:
-            return
-        if reporter.load.is_saturated(now) and self._retiring:
-            self.serving.append(self._retiring.pop())
-        change = self.scaling.decide(self.serving, reporter, now)
-        reporter.load.leaving.update(change.releases)
-        for number in change.releases:
-            reporter.send(number, Release())
-        if change.adds_worker:
-            if (worker := self._spawn()) is None:
-                self.scaling.on_failure(now)
-            else:
-                self.add_worker(worker)
-        if (spare := change.retires) is not None:
-            self.serving.remove(spare)
-            self._retiring.add(spare)
-            for number in self._jobs_of(spare):
-                spare.send(number, Release())
-            self._stop_if_empty(spare)
-
-    def _stop_if_empty(self, worker: WorkerHandle) -> None:
-        if worker in self._retiring and not worker.load.job_count:
-            self._retiring.remove(worker)
-            worker.send(NO_JOB, Retire())
 
     def _on_exit(self, worker: WorkerHandle) -> list[int]:
         """Removes a worker, and returns its jobs."""
         del self.running[worker.control.fileno()]
         self._exited_cpu_ns += worker.reap()
-        self._retiring.discard(worker)
         if worker in self.serving:
             self.serving.remove(worker)
+        if worker.load.reported_at is None:
             self.scaling.on_failure(self._clock.monotonic_s())
-        if not self.serving and self._retiring:
-            self.serving.append(self._retiring.pop())
-        for number in (jobs := self._jobs_of(worker)):
+        jobs = [number for number, home in self._homes.items() if home is worker]
+        for number in jobs:
             self._leave(number)
-            self.unplaced[number] = b""
+        self.unplaced.update(jobs)
         return jobs

@@ -38,10 +38,10 @@ _UNREAD_REFUSALS_MAX: Final = 64
 class BudgetClient:
     """Sends one job's budget requests to the process that holds the budget."""
 
-    def __init__(self, channel: ControlChannel, job: int, first_id: int = 1) -> None:
+    def __init__(self, channel: ControlChannel, job: int) -> None:
         self._channel = channel
         self._job = job
-        self._request_ids = count(first_id)
+        self._request_ids = count(1)
         self._unanswered: set[int] = set()
         self._senders: dict[int, asyncio.Task[object] | None] = {}
         """The task of each reservation whose cost only the provider's reply can tell."""
@@ -129,10 +129,6 @@ class BudgetClient:
     def join(self, purse: int) -> None:
         """Closes a sub-budget and returns its unspent funds to the parent budget."""
         self._send(Join(purse))
-
-    def next_id(self) -> int:
-        """Returns the `first_id` with which another worker continues."""
-        return next(self._request_ids)
 
     def close(self) -> None:
         """Reports that all of the job's calls have ended."""

@@ -98,15 +98,6 @@ class Prompt(NamedTuple):
     sent_s: float
 
 
-class Learned(msgspec.Struct):
-    """The caches of one provider, which move with the job to another worker."""
-
-    facts: dict[str, ModelFacts] = {}
-    missing_paths: set[str] = set()
-    prompts: dict[int, Prompt] = {}
-    history: TokenHistory = msgspec.field(default_factory=TokenHistory)
-
-
 class Upstream:
     """Sends requests to one provider.
 
@@ -132,15 +123,13 @@ class Upstream:
         pool: UpstreamPool,
         tariff: Tariff,
         read_timeout_s: float,
-        learned: Learned | None = None,
     ) -> None:
-        learned = learned or Learned()
         self._provider = provider
         self._proxy = find_proxy(provider.address)
         self._pool = pool
         self._tariff = tariff
-        self._facts = learned.facts
-        self._missing_paths = learned.missing_paths
+        self._facts: dict[str, ModelFacts] = {}
+        self._missing_paths: set[str] = set()
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._host = urlsplit(provider.address).netloc
         self._spec = provider_spec(name)
@@ -152,13 +141,13 @@ class Upstream:
         self.slots: int | None = None
         self.objects: StoredObjects | None = None
         self.wait_max_s = 0.0
-        self.prompts = learned.prompts
+        self.prompts: dict[int, Prompt] = {}
         credentials = sorted(provider.headers.values()), provider.signing_keys[:1]
         identity = provider.address.rstrip("/").removesuffix("/v1"), credentials
         self._identity = sha256(repr(identity).encode()).hexdigest()[:32]
         self.read_timeout_s = read_timeout_s
         self.redactor = KeyRedactor(provider)
-        self.history = learned.history
+        self.history = TokenHistory()
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
         self.reports_cost = name in {OPENROUTER, "xai"} or self._host in _COST_HOSTS
 

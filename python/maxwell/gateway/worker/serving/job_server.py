@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import pickle
 from contextlib import nullcontext, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.aws_settings import CREDENTIALS_PATH
-from maxwell.gateway.shared.billing_ipc import LINE_BYTES_MAX
 from maxwell.gateway.shared.environment import job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, provider_spec
@@ -32,7 +30,7 @@ from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.gateway.worker.protocols.bedrock import Invoke, inspect_headers, reject_surcharges
 from maxwell.gateway.worker.providers.aws_signing import placeholder_credentials
 from maxwell.gateway.worker.providers.azure_deployments import identify_deployment
-from maxwell.gateway.worker.providers.upstream import Learned, Upstream
+from maxwell.gateway.worker.providers.upstream import Upstream
 from maxwell.gateway.worker.serving.connections import ConnectionGroup
 from maxwell.gateway.worker.serving.http_helpers import (
     conversation_name,
@@ -57,9 +55,6 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.turns import Turns
 
 _REASON_LENGTH_MAX: Final = 500
-_STATE_BYTES_MAX: Final = LINE_BYTES_MAX // 2
-"""A job that has learned more moves with empty caches."""
-_State: TypeAlias = tuple[int, Conversations, dict[str, Learned]]
 
 
 class Shared(NamedTuple):
@@ -85,11 +80,10 @@ class JobServer:
     """
 
     def __init__(self, number: int, setup: Setup, channel: ControlChannel, shared: Shared) -> None:
-        state: _State = pickle.loads(setup.state) if setup.state else _new_state(1)  # noqa: S301 - written by another worker
-        first_id, self._conversations, self._learned = state
+        self._conversations = Conversations()
         self._conversations.restore(setup)
-        self._setup = replace(setup, state=b"", conversations=[])
-        self._budget_client = budget_client = BudgetClient(channel, number, first_id)
+        self._setup = replace(setup, conversations=[])
+        self._budget_client = budget_client = BudgetClient(channel, number)
         self._sub_budgets = SubBudgets(setup, budget_client)
         self._streams = StalledStreams(budget_client.silent)
         self._limits = JobLimits(shared.buffers, shared.turns)
@@ -124,24 +118,6 @@ class JobServer:
         finally:
             self._tasks.remove(task)
 
-    @property
-    def is_quiet(self) -> bool:
-        """Whether no request is in progress, so that the job can move to another worker."""
-        return not self._tasks and all(one.can_hand_over for one in self.connections.members)
-
-    def state(self) -> bytes:
-        """Returns the `Setup.state` with which another worker continues."""
-        first_id = self._budget_client.next_id()
-        state = pickle.dumps((first_id, self._conversations, self._learned))
-        return state if len(state) <= _STATE_BYTES_MAX else pickle.dumps(_new_state(first_id))
-
-    def release(self) -> None:
-        """Frees the sockets and processes of a job that has no request in progress."""
-        self.connections.close()
-        if self._transformers is not None:
-            self._transformers.close()
-        self._pool.close()
-
     def end(self, *, reads_replies: bool) -> None:
         """Disconnects the clients and cancels their requests; see `Close`."""
         senders = self._budget_client.end()
@@ -152,7 +128,10 @@ class JobServer:
     async def close(self) -> None:
         """Waits for the requests to settle after `end`, and frees the job's resources."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self.release()
+        self.connections.close()
+        if self._transformers is not None:
+            self._transformers.close()
+        self._pool.close()
         self._budget_client.close()
 
     @cached_property
@@ -266,9 +245,8 @@ class JobServer:
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
             )
         if name not in self._upstreams:
-            learned = self._learned.setdefault(name, Learned())
             self._upstreams[name] = Upstream(
-                name, provider, self._pool, self._tariff, self._setup.read_timeout_s, learned
+                name, provider, self._pool, self._tariff, self._setup.read_timeout_s
             )
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].stops_billing = name in self._setup.cancelling
@@ -300,10 +278,6 @@ class JobServer:
                 reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
             )
         )
-
-
-def _new_state(first_id: int) -> _State:
-    return first_id, Conversations(), {}
 
 
 def _printable(text: str) -> str:

@@ -23,8 +23,6 @@ from maxwell.gateway.shared.billing_ipc import (
     Elsewhere,
     Handover,
     Load,
-    Release,
-    Released,
     Retire,
     Setup,
 )
@@ -56,7 +54,7 @@ _UNIDENTIFIED_MAX: Final = 4_096
 """Requests with an unknown key that may wait for the engine, which can be suspended."""
 _THREADS_MAX: Final = 64
 """Threads for DNS look-ups. A job makes at most one per provider at a time."""
-_RETRY_S: Final = 0.5
+_RETIRE_S: Final = 0.5
 
 
 class Server:
@@ -79,7 +77,6 @@ class Server:
         """The key prefix of each job, including other workers'."""
         self._by_prefix: dict[str, int] = {}
         self._socket_paths: dict[int, str] = {}
-        self._leaving: set[int] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._ended: dict[int, JobServer] = {}
         """The jobs whose last replies are being read."""
@@ -89,6 +86,8 @@ class Server:
 
     async def serve(self, listener: socket.socket) -> None:
         """Serves until the engine disconnects."""
+        # Other workers can hand over connections before this one listens.
+        self._anonymous.server = web.Server(partial(self._handle, None))
         listening = asyncio.create_task(self._listen(listener))
         try:
             await self._channel.run(self._on_message)
@@ -111,10 +110,10 @@ class Server:
         # Clients of jobs that are not yet announced would displace each other from the group.
         await self._channel.sync()
         self._anonymous.listen(listener, partial(self._handle, None))
-        is_added = len(self._prefixes) > len(self._jobs)
-        if is_added:  # It is about to take over active jobs.
+        # An additional worker hears of the others' jobs before its own.
+        is_added = bool(self._prefixes) and next(iter(self._prefixes)) not in self._jobs
+        if is_added:
             self._shared.buffers.shrink()
-            await asyncio.shield(self._load_prices())
         self._meter.on_window = self._report_load
         self._report_load(0)
         while is_added:  # noqa: ASYNC110 - reports show when the engine can do without it
@@ -128,10 +127,6 @@ class Server:
                 self._announce(number, prefix)
             case Close(reads_replies=reads_replies):
                 self._close(number, reads_replies=reads_replies)
-            case Release():
-                if number in self._jobs and number not in self._leaving:
-                    self._leaving.add(number)
-                    self._retry_release(number)
             case Handover(received=received):
                 if (client := self._channel.take_attachment()) is not None:
                     self._take_over(number, client, received)
@@ -159,7 +154,8 @@ class Server:
     def _close(self, number: int, *, reads_replies: bool = False) -> None:
         if self._by_prefix.get(prefix := self._prefixes.pop(number, "")) == number:
             del self._by_prefix[prefix]
-        if (job := self._remove(number)) is not None:
+        self._socket_paths.pop(number, None)
+        if (job := self._jobs.pop(number, None)) is not None:
             task = asyncio.create_task(job.close())
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
@@ -167,11 +163,6 @@ class Server:
             self._ended[number] = job
         if job := self._ended.get(number) if reads_replies else self._ended.pop(number, None):
             job.end(reads_replies=reads_replies)
-
-    def _remove(self, number: int) -> JobServer | None:
-        self._socket_paths.pop(number, None)
-        self._leaving.discard(number)
-        return self._jobs.pop(number, None)
 
     # Requests.
 
@@ -183,7 +174,6 @@ class Server:
         connection.begin_request()
         try:
             number = await self._find_job(key) if owner is None else owner
-            self._release_if_quiet(number)
             if number not in self._jobs and number in self._prefixes and not connection.is_aborted:
                 if not connection.can_hand_over:
                     raise Refusal("busy", "the request must be sent on a new connection")
@@ -229,25 +219,11 @@ class Server:
 
     async def _retire(self) -> None:
         self._anonymous.stop_listening()
-        await asyncio.sleep(_RETRY_S)  # The accepted connections are being set up.
+        await asyncio.sleep(_RETIRE_S)  # The accepted connections are being set up.
         for connection in self._anonymous.members:
             self._hand_over(NO_JOB, connection)
         await self._channel.sync()
         self._channel.stop()
-
-    def _retry_release(self, number: int) -> None:
-        self._release_if_quiet(number)
-        if number in self._leaving:
-            asyncio.get_running_loop().call_later(_RETRY_S, self._retry_release, number)
-
-    def _release_if_quiet(self, number: int) -> None:
-        if number not in self._leaving or not (job := self._jobs[number]).is_quiet:
-            return
-        self._remove(number)
-        self._channel.send(number, Released(job.state()))
-        for connection in job.connections.members:
-            self._hand_over(number, connection)
-        job.release()
 
     def _hand_over(self, number: int, connection: Connection) -> None:
         if (found := connection.hand_over()) is not None:
@@ -255,9 +231,7 @@ class Server:
 
     def _take_over(self, number: int, client: socket.socket, received: bytes) -> None:
         is_tcp = client.family != socket.AF_UNIX
-        if (job := self._jobs.get(number)) is None and number in self._prefixes:
-            self._channel.send(number, Handover(received), client)  # It has moved on meanwhile.
-        elif job is not None and job.connections.has_room():
+        if (job := self._jobs.get(number)) is not None and job.connections.has_room():
             job.connections.take(client, received, self._anonymous.server if is_tcp else None)
         elif is_tcp and self._anonymous.has_room():
             self._anonymous.take(client, received)
