@@ -37,6 +37,7 @@ from rate_limits import mock_and_crowd
 if TYPE_CHECKING:
     from argparse import Namespace
 
+MAXWELL: Final = Path(sys.executable).with_name("maxwell")
 NAMES: Final = "abc"
 CASES: Final = tuple(f"{fault}-{name}" for fault in ("destroy", "fill") for name in NAMES)
 STEPS: Final = [[1_000 * (step + 1), 200] for step in range(5)]
@@ -48,7 +49,15 @@ _IN_NAMESPACE: Final = "MAXWELL_BENCH_HAS_MOUNTS"
 class Node:
     """A cluster node with default options. With `has_own_disk`, its state is on a small tmpfs."""
 
-    def __init__(self, crowd: Crowd, name: str, url: str, *, has_own_disk: bool) -> None:
+    def __init__(
+        self,
+        crowd: Crowd,
+        name: str,
+        url: str,
+        *,
+        has_own_disk: bool = False,
+        maxwell: Path = MAXWELL,
+    ) -> None:
         self._crowd, self.disk = crowd, crowd.directory / name
         self.state = self.disk / "state"
         self.disk.mkdir()
@@ -57,12 +66,13 @@ class Node:
                 ["mount", "-t", "tmpfs", f"-osize={DISK_BYTES}", name, self.disk], check=True
             )
             crowd.callback(subprocess.run, ["umount", "--lazy", self.disk], check=True)
-        self._maxwell = str(Path(sys.executable).with_name("maxwell"))
+        self._maxwell = str(maxwell)
         options = ["--state", str(self.state), "--no-web-ui", "--join", url, "--name", name]
         with (crowd.directory / f"{name}.log").open("w") as log:
             self._process = subprocess.Popen(
                 [self._maxwell, "up", *options], env=crowd.environ, stdout=log, stderr=log
             )
+        self.pid = self._process.pid
         crowd.callback(wait_or_kill, self._process, 30)
         crowd.callback(self._process.terminate)
 
@@ -89,7 +99,7 @@ class Node:
 
     def destroy(self) -> None:
         """Stops every process at once, as a power failure does, and deletes the state."""
-        pids = [self._process.pid]
+        pids = [self.pid]
         for pid in pids:
             with suppress(OSError):
                 os.kill(pid, signal.SIGSTOP)

@@ -16,6 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 SLOW = {"escalation", "cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers"}
+SLOW |= {"remote_agents"}
 BENCHES_MARKED = [
     pytest.param(path, marks=pytest.mark.slow if path.stem in SLOW else pytest.mark.extended)
     for path in BENCHES
@@ -34,7 +35,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
-    names += ["transformer_proofs", "verifier_page", "wakeup", "escalation"]
+    names += ["transformer_proofs", "verifier_page", "wakeup", "escalation", "remote_agents"]
     assert [path.stem for path in BENCHES] == sorted(names)
 
 
