@@ -15,7 +15,7 @@ from maxwell.daemon.e2b.connect_rpc import read_envelopes
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.guest_router import target_of
 from maxwell.daemon.e2b.keys import issue_key, open_key
-from maxwell.daemon.e2b.network import NetworkRules, allowed_hosts
+from maxwell.daemon.e2b.network import NetworkRules, read_rules
 from maxwell.daemon.e2b.upload_bodies import FileStart, read_upload
 
 SEEDS = range(300)
@@ -123,23 +123,11 @@ def test_host_name_takes_precedence_over_headers():
         target_of(Headers({"host": f"99999-{name}.example"}))
 
 
-@pytest.mark.parametrize(
-    ("rules", "expected"),
-    [
-        ({}, ("pypi.org", "10.0.0.5:80")),
-        ({"allow_internet_access": True}, ("pypi.org", "10.0.0.5:80")),
-        ({"allow_internet_access": False}, ()),
-        ({"deny_out": ["0.0.0.0/0"], "allow_out": ["10.0.0.5/32"]}, ("10.0.0.5:80",)),
-        ({"allow_out": ["0.0.0.0/0"]}, "does not let sandboxes connect to 0.0.0.0/0"),
-        ({"allow_out": ["*.pypi.org"]}, "does not let"),
-        ({"deny_out": ["10.0.0.0/8"]}, "does not support deny_out"),
-        ({"rules": {"pypi.org": []}}, "does not support the network setting rules"),
-    ],
-)
-def test_network_rules_only_narrow_the_operators_hosts(rules, expected):
-    permitted = ("pypi.org", "10.0.0.5:80")
-    if isinstance(expected, str):
-        with pytest.raises(E2bError, match=expected):
-            allowed_hosts(NetworkRules(**rules), permitted)
-    else:
-        assert allowed_hosts(NetworkRules(**rules), permitted) == expected
+def test_network_settings_become_rules_or_are_rejected_by_name():
+    for is_allowed, denied in ((None, ()), (True, ()), (False, ("0.0.0.0/0",))):
+        rules = NetworkRules(allow_internet_access=is_allowed)
+        assert read_rules(rules, ["pypi.org"]).deny_out == denied
+    with pytest.raises(E2bError, match="may not connect"):
+        read_rules(NetworkRules(allow_out=["*.pypi.org"]), ["pypi.org"])
+    with pytest.raises(E2bError, match="does not support the network setting rules"):
+        read_rules(NetworkRules(rules={"pypi.org": []}), ["pypi.org"])

@@ -1,6 +1,5 @@
 """The host's ends of a VM's streams never block the runner or grow without limit."""
 
-import json
 import os
 import signal
 import subprocess
@@ -11,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.executor.confine.network import NetworkPolicy
+from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.vm import services
 from maxwell.vm.endpoints import Connection
 from maxwell.vm.spec import GuestCommand, Services
@@ -49,7 +50,8 @@ def test_proxy_threads_are_limited_and_receive_no_signals(monkeypatch):
     command = GuestCommand(
         argv=(), environ={}, cwd="/", memory_max_bytes=0, proxy_ports=(PROXY_PORT,)
     )
-    connector = services.ServiceConnector(command, Services(proxy=json.dumps([[], []])))
+    settings = NetworkPolicy(["a.test"], {}).proxy_settings(0)[1][NETWORK_VARIABLE]
+    connector = services.ServiceConnector(command, Services(proxy=settings))
     before = set(threading.enumerate())
     with ExitStack() as stack:
         stack.callback(threading.stack_size, threading.stack_size())
