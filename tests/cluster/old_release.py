@@ -34,13 +34,11 @@ class Release:
         commit: the commit that was released.
         version: the version that its nodes report.
         build_scripts: its scripts in `tools` that compile the executables that the test needs.
-        removed_dependencies: the Python packages that it needs and the current release does not.
     """
 
     commit: str
     version: str
     build_scripts: tuple[str, ...] = ()
-    removed_dependencies: tuple[str, ...] = ()
 
     @property
     def directory(self) -> Path:
@@ -57,10 +55,9 @@ class Release:
         return {"PYTHONPATH": str(self.directory / "python")}
 
 
-AAC8372 = Release("aac8372", "0.1.0", removed_dependencies=("biscuit-python==0.4.0",))
 R4F4F232 = Release("4f4f232", "0.2.0", build_scripts=("build_supervisor.py", "build_agent.py"))
 R8F54533 = Release("8f54533", "0.3.0", build_scripts=R4F4F232.build_scripts)
-RELEASES = {release.commit: release for release in (AAC8372, R4F4F232, R8F54533)}
+RELEASES = {release.commit: release for release in (R4F4F232, R8F54533)}
 
 
 def extract(release: Release) -> None:
@@ -81,9 +78,6 @@ def extract(release: Release) -> None:
 def build(release: Release) -> None:
     extract(release)
     directory = release.directory
-    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--upgrade"]
-    for package in release.removed_dependencies:
-        subprocess.run([*install, "--target", directory / "python", package], check=True)
     shared = Path(os.environ.get("CARGO_TARGET_DIR", Path.home() / ".cache/maxwell/target"))
     with tempfile.TemporaryDirectory() as target:
         # A build in the shared directory would replace the current release's artifacts.

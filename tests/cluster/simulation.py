@@ -69,7 +69,7 @@ class Node:
             id=f"id-{self.name}",
             epoch=0,
             cells=self.simulation.cells,
-            schema_max=SCHEMA_VERSION if self.simulation.is_upgraded else 3,
+            schema_max=SCHEMA_VERSION,
             headroom_mw=self.simulation.rng.randrange(9_000),
         )
         self.core.assignment.has_queue = True
@@ -96,8 +96,7 @@ class Node:
             self.core.watch.on_found(name, row, revision, self.now)
 
     def watches(self, kind: str, name: str) -> bool:
-        is_watched = kind == "node" and name in (self.name, *self.core.group)
-        return is_watched or not self.core.is_upgraded
+        return kind == "node" and name in (self.name, *self.core.group)
 
     @property
     def is_online(self) -> bool:
@@ -249,7 +248,6 @@ class Simulation:
         self, seed: int, *, nodes: int = 4, jobs: int = 12, long_delays: bool = False
     ) -> None:
         self.rng = Random(seed)
-        self.is_upgraded = seed % 3 != 2
         self.queue: dict[actions.Enqueue, int] = {}
         """The work queue's messages, and how often each was delivered."""
         self.long_delays = long_delays

@@ -27,10 +27,10 @@ ROW = JobRow(
 )
 
 
-def encryption(key_file, schema_max=QUEUE_SCHEMA, **peer):
+def encryption(key_file, **peer):
     reconciler = Reconciler("a", "a", rng=Random(1))
     reconciler.on_node_update(
-        NodeRow(name="b", id="b", epoch=1, schema_max=schema_max, **peer), 1, 0
+        NodeRow(name="b", id="b", epoch=1, schema_max=QUEUE_SCHEMA, **peer), 1, 0
     )
     return EnvEncryption(reconciler, str(key_file))
 
@@ -55,9 +55,6 @@ def test_plaintext_is_never_a_silent_fallback(tmp_path):
         encryption("", has_env_key=True).encrypt_row(ROW)
     with pytest.raises(MaxwellError, match="failed to read"):
         encryption(tmp_path / "deleted").encrypt_row(ROW)
-    mixed = encryption(tmp_path / "key", schema_max=3).encrypt_row(ROW)
-    assert mixed.work == ROW.work
-    assert "unencrypted" in mixed.warnings[0]
 
 
 @pytest.mark.parametrize("content", [None, "", OLD[:-1], f"{OLD}\npassword"])

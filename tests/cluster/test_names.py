@@ -1,4 +1,4 @@
-"""Process names are kept unique by write order, in a cluster with older nodes."""
+"""Process names are unique in a cluster."""
 
 from __future__ import annotations
 
@@ -6,39 +6,14 @@ from itertools import islice
 from pathlib import Path
 from random import Random
 
-import pytest
-
-from maxwell.cluster.core import actions
-from maxwell.cluster.core.membership import NameClaim
 from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import NodeRow
 from maxwell.cluster.http.job_registration import spread_out
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.daemon.name_generator import NameGenerator
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
-
-
-@pytest.mark.parametrize("is_first", [True, False])
-def test_first_name_claim_wins(*, is_first: bool) -> None:
-    """A job and a pinned process on another node claim the same name concurrently."""
-    node = Reconciler("a", "id-a", rng=Random(1))
-    (heartbeat,) = node.reconcile(1)
-    assert isinstance(heartbeat, actions.WriteNode)
-    node.on_write_result(heartbeat, 1, 1)
-    if not is_first:
-        node.on_node_update(OTHER, 2, 1)
-    write = node.submit(JobRow(name="same", id="one", home="a", work="{}"), "a")
-    assert write is not None
-    node.on_write_result(write, 3, 1)
-    if is_first:
-        node.on_node_update(OTHER, 4, 1)
-    (action,) = [a for a in node.reconcile(2) if isinstance(a, actions.Start | actions.WriteJob)]
-    assert isinstance(action, actions.Start) == is_first
-    if isinstance(action, actions.WriteJob):
-        assert action.row.state == "ended"
-        assert "name 'same' is already in use" in action.row.ending
 
 
 def test_generated_name_needs_few_reads():
@@ -51,7 +26,7 @@ def test_generated_name_needs_few_reads():
 def test_fenced_node_releases_names() -> None:
     node = Reconciler("a", "id-a", rng=Random(1))
     node.on_node_update(OTHER, 1, 0)
-    assert node.membership.name_claims["same"] == NameClaim("b", 1)
+    assert node.membership.name_claims["same"] == "b"
     node.on_node_update(
         NodeRow(name="b", id="id-b", epoch=1, state="fenced", bound=("same",)), 2, 0
     )

@@ -74,7 +74,7 @@ def test_row_with_a_newer_schema_is_not_overwritten(tmp_path: Path) -> None:
             await js.publish(f"{SUBJECTS}job.j", data)
             await until(lambda: store.last_revision == 2)
             assert await submit(store, cache) is None
-            await store.delete_job("j", cache.revision_of("j"), expires=False)
+            await store.delete_job("j", cache.revision_of("j"))
             assert (await js.get_last_msg(STREAM, f"{SUBJECTS}job.j")).data == data
 
     with LocalServer(tmp_path) as server:
@@ -166,7 +166,7 @@ def test_delete_marker_expires_and_the_name_is_reusable(
         async with open_store(url) as (store, cache, js):
             assert await store.upgrade_stream() == []
             assert await submit(store, cache) == 1
-            await store.delete_job("j", 1, expires=True)
+            await store.delete_job("j", 1)
             while (await js.stream_info(STREAM)).state.messages:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
             assert await submit(store, cache) or await submit(store, cache)

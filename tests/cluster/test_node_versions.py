@@ -6,9 +6,7 @@ import json
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Literal
 
-import msgspec
 import pytest
 
 from daemon.daemon_process import DaemonProcess
@@ -32,27 +30,9 @@ OLD_HEARTBEATS = [
 ]
 
 
-class OldNodeRow(msgspec.Struct):
-    """The fields by which releases 7fbb819 and aac8372 track a peer. They ignore unknown ones."""
-
-    name: str
-    id: str
-    epoch: int
-    schema: Literal[1] = 1
-    beat: int = 0
-    state: Literal["up", "draining", "fenced", "left"] = "up"
-    version: str = ""
-
-
 def first_heartbeat(reconciler: Reconciler) -> bytes:
     (write,) = [action for action in reconciler.reconcile(0) if isinstance(action, WriteNode)]
     return encode_row(write.row)
-
-
-def test_earlier_releases_read_the_version_in_the_first_heartbeat() -> None:
-    data = first_heartbeat(Reconciler("a", "id-a", rng=Random(1)))
-    row = msgspec.json.decode(data, type=OldNodeRow)
-    assert (row.name, row.state, row.version) == ("a", "up", __version__)
 
 
 def test_mixed_cluster_lists_every_version() -> None:

@@ -24,7 +24,12 @@ def test_burst_of_jobs_is_spread_across_nodes() -> None:
     reconciler = Reconciler("a", "id-a", rng=Random(1))
     for name in ("b", "c", "a"):
         reconciler.metrics = NodeRow(
-            name=name, id=f"id-{name}", epoch=1, headroom_mw=6_000, cells=1
+            schema_max=SCHEMA_VERSION,
+            name=name,
+            id=f"id-{name}",
+            epoch=1,
+            headroom_mw=6_000,
+            cells=1,
         )
         reconciler.on_node_update(reconciler.metrics, 1, 0)
     for action in reconciler.reconcile(0):

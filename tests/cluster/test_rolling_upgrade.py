@@ -15,12 +15,12 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
 from cluster.nodes import Member, placing_on, set_draining
-from cluster.old_release import AAC8372, R4F4F232, R8F54533
+from cluster.old_release import R4F4F232, R8F54533
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.cluster.transport.permissions import node_permissions
-from maxwell.errors import GrantError, MaxwellError
+from maxwell.errors import GrantError
 from maxwell.records.model_bill import total
 from maxwell.version import __version__
 from support.program import await_true, maxwell
@@ -37,8 +37,6 @@ echo $MAXWELL_INDEX >> "$0/exits"; echo done > result-$MAXWELL_INDEX"""
 SERVICE = 'exec 9> "$0/lock"; flock -n 9 || touch "$0/overlap"; exec sleep 3600'
 VM = """token=$(cat /proc/sys/kernel/random/uuid); echo $token
 until [ -e go ]; do sleep 0.2; done; echo $token > result"""
-# The upgraded nodes start with the same command line.
-OLD_FLAGS = {"--name": "--as", "--no-web-ui": "--no-page"}
 
 
 def permissions(checkout):
@@ -68,8 +66,6 @@ class Deployment:
         url = self.nats.url.replace("//", f"//{name}:secret@")
         inside = prefix(self.environ | (self.release.environ if is_old else {}))
         node = self.nodes[name] = Member(self.root / name, url, *self.options, inside=inside)
-        if self.release is AAC8372:
-            node._argv = [OLD_FLAGS.get(word, word) for word in node._argv]
         node.start()
         self.stack.callback(node.stop)
         await_true(f"{name} is ready", node.is_ready)
@@ -83,7 +79,7 @@ class Deployment:
         await_true(f"all see {versions}", lambda: all(map(is_seen_by, self.nodes.values())))
 
     def update_permissions(self):
-        """Reloads the server with the current permissions, which allow the work queue."""
+        """Reloads the server with the current permissions."""
         config = self.root / "nats/nats.conf"
         users = [
             {"user": name, "password": "secret", "permissions": node_permissions(name)}
@@ -135,7 +131,7 @@ class Deployment:
         )
 
 
-@needs(AAC8372)
+@needs(R8F54533)
 @pytest.mark.parametrize(
     ("order", "updates_permissions"),
     [("abc", False), ("cba", False), ("bac", True)],
@@ -145,7 +141,7 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
     for name in ("batch", "service"):
         (tmp_path / name).mkdir()
     with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack, AAC8372)
+        deployment = Deployment(tmp_path, stack, R8F54533)
         nodes = deployment.nodes
         home = nodes["a"].client
         home.open_account("lab", funds="30 kJ")
@@ -203,23 +199,6 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
     for node in (b, c):
         audit = maxwell("audit", str(node.state), cwd=tmp_path)
         assert audit.code == 0, audit.err
-
-
-@needs(AAC8372)
-def test_older_node_is_named_when_it_cannot_enter_or_pause_a_job(tmp_path):
-    with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack, AAC8372)
-        deployment.nodes["b"].stop()
-        deployment.start("b", is_old=False)
-        deployment.await_versions({"b": __version__})
-        direct = deployment.nodes["a"].client.submit(["sleep", "3600"], cwd=tmp_path, funds="1kJ")
-        job = deployment.nodes["b"].client.process(direct.name)
-        for action in (job.pause, lambda: job.exec("true"), lambda: job.write_file("f", "text")):
-            with pytest.raises(MaxwellError, match="node a runs an older version"):
-                action()
-        with pytest.raises(MaxwellError) as raised:
-            direct.exec("true")
-        assert "older version" in raised.value.hint
 
 
 @needs(R8F54533)

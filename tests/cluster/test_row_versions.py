@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from random import Random
 
-import msgspec
 import pytest
 
 from maxwell.cluster.core import row_versions
@@ -22,38 +21,6 @@ def test_unversioned_rows_are_version_1() -> None:
     assert row_versions.decode_job(b'{"name":"j","id":"1","home":"a","work":"{}"}').schema == 1
     node = row_versions.decode_node(b'{"name":"a","id":"1","epoch":1}')
     assert (node.schema, node.schema_max) == (1, 1)
-
-
-def test_job_without_new_options_keeps_the_version_1_encoding() -> None:
-    row = row_versions.with_required_schema(job())
-    assert json.loads(row_versions.encode_row(row)).keys() == {"name", "id", "home", "work"}
-
-
-def test_version_1_decoder_skips_a_job_with_new_options() -> None:
-    row = row_versions.with_required_schema(job(cores=2))
-    data = row_versions.encode_row(row)
-    assert row_versions.decode_job(data) == row
-    with pytest.raises(msgspec.DecodeError):
-        msgspec.json.decode(data, type=JobRow)
-
-
-def test_job_with_new_options_is_not_placed_on_a_version_1_node() -> None:
-    reconciler = Reconciler("a", "id-a", rng=Random(1))
-    reconciler.on_node_update(NodeRow(name="old", id="1", epoch=1, cells=1), 1, 0)
-    assert reconciler.pick_node(job()) == "old"
-    assert reconciler.pick_node(job(on_broke="pause")) == ""
-    upgraded = NodeRow(name="old", id="1", epoch=2, cells=1, schema_max=SCHEMA_VERSION)
-    reconciler.on_node_update(upgraded, 2, 0)
-    assert reconciler.pick_node(job(on_broke="pause")) == "old"
-
-
-@pytest.mark.parametrize("keys", [{"vm": True}, {"image": "alpine"}, {"emulate": True}])
-def test_vm_job_is_not_placed_on_a_version_2_node(keys: dict[str, object]) -> None:
-    reconciler = Reconciler("a", "id-a", rng=Random(1))
-    reconciler.on_node_update(NodeRow(name="old", id="1", epoch=1, cells=1, schema_max=2), 1, 0)
-    assert reconciler.pick_node(job(on_broke="pause")) == "old"
-    assert reconciler.pick_node(job(**keys)) == ""
-    assert row_versions.with_required_schema(job(**keys)).schema == 3
 
 
 @pytest.mark.parametrize("schema_max", [5, SCHEMA_VERSION])
@@ -75,7 +42,7 @@ def test_job_with_named_servers_is_not_placed_on_a_version_6_node() -> None:
 
 
 def test_older_nodes_skip_jobs_with_wildcard_hosts() -> None:
-    assert row_versions.with_required_schema(job(allow_hosts=["a.test"])).schema == 2
+    assert row_versions.with_required_schema(job(allow_hosts=["a.test"])).schema == 5
     assert row_versions.with_required_schema(job(allow_hosts=["*.a.test"])).schema == 7
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from heat.controller_cluster import make_controller
 from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.heat.settings_scaling import UNIT_MW
 
@@ -21,7 +21,8 @@ def hot_node(*frozen: str) -> Any:
     core = Reconciler("a", "id-a", rng=Random(1))
     core.epoch = 1
     for name, room_mw in (("a", 0), ("b", 1_000_000)):
-        core.on_node_update(NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw), 1, 0)
+        row = replace(core.metrics, name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
+        core.on_node_update(row, 1, 0)
     jobs = SimpleNamespace(is_frozen=frozen.__contains__)
     return SimpleNamespace(reconciler=core, local_jobs=jobs, now_ms=int, wake=lambda: None)
 

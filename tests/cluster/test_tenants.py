@@ -148,7 +148,7 @@ def test_forwarding_adds_no_authority(members):
         on_disk = Path(maxwell.__file__).with_name("samples") / "hello.wasm"
         work = {"process": {"module": str(on_disk)}}
         assert http.ask("POST", "/v1/processes", work, **headers)[0] == 400
-        for path in ("/v1/cluster/issuer", "/v1/nodes", "/v1/processes/../cluster/issuer"):
+        for path in ("/v1/cluster/issuers", "/v1/nodes", "/v1/processes/../cluster/issuers"):
             assert http.ask("GET", path, None, **headers)[0] in (401, 404)
         http.close()
     foreign = GrantIssuer(bytes(32)).sign("alice", Terms(energy_uj=1, expires_s=2**32))

@@ -25,7 +25,6 @@ from maxwell.cluster.jobs.vms.checkpoint_store import (
 )
 from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.cluster.jobs.vms.local_vms import resumed_config, stale_checkpoints
-from maxwell.cluster.jobs.vms.sender import VmSender
 from maxwell.config import ProcessConfig
 from maxwell.errors import MaxwellError
 from maxwell.vm.checkpoint import MANIFEST, write_manifest
@@ -158,12 +157,3 @@ def test_resumed_vm_gets_what_remained_of_its_limits() -> None:
     assert (resumed.funds_uj, resumed.deadline_ns, resumed.start_after_ns) == (300, 15 * 10**9, 0)
     assert resumed_config(replace(config, top_up=True), vm).funds_uj == 900
     assert resumed_config(config, replace(vm, run_ms=61_000)).deadline_ns == 1
-
-
-def test_vm_is_not_suspended_for_a_node_that_cannot_read_its_checkpoint(tmp_path: Path) -> None:
-    member: Any = SimpleNamespace(reconciler=SimpleNamespace(nodes={}))
-    member.reconciler.nodes["old"] = SimpleNamespace(schema_max=3)
-    sender = VmSender(member, cast("Any", None), CheckpointStore(tmp_path))
-    with pytest.raises(MaxwellError, match="older release") as raised:
-        asyncio.run(sender.send(cast("Any", SimpleNamespace(vm=object())), "old"))
-    assert raised.value.code == "MX2106"

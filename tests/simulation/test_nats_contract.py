@@ -296,7 +296,7 @@ async def test_full_server_rejects_writes_and_serves_reads(nats):
     with pytest.raises(NodeError, match="out of storage") as caught:
         await store.write(WriteJob(job("j"), revision))
     assert (caught.value.code, caught.value.__cause__.err_code) == ("MX2034", 10023)
-    assert await store.delete_job("j", revision, expires=True) is None
+    assert await store.delete_job("j", revision) is None
     assert await store.read_job("j") == (job("j"), revision)
     await store.scan("job")
     assert store.rows == [("j", job("j"), revision)]
@@ -409,7 +409,7 @@ async def test_store_loads_and_watches_the_selected_keys(nats):
         assert reader.rows == [("a", NODE, 2), ("0", job("0"), 1)]
         await writer.write(WriteJob(job("2"), 0))
         await writer.announce(Announce(NODE, 2))
-        await writer.delete_job("1", 0, expires=False)
+        await writer.delete_job("1", 0)
         await until(lambda: reader.last_revision == 5)
         assert reader.rows[2:] == [("a", NODE, 2), ("1", None, 5)]
         keys = ["job.2"]
@@ -422,10 +422,10 @@ async def test_only_an_unreplaced_delete_marker_expires(nats, monkeypatch):
     monkeypatch.setattr(jetstream, "DELETE_MARKER_TTL_S", 1)
     store = await open_store(nats)
     assert await store.write(WriteJob(job("reused"), 0)) == 1
-    assert await store.delete_job("reused", 7, expires=True) is None
-    assert await store.delete_job("reused", 1, expires=True) == 2
+    assert await store.delete_job("reused", 7) is None
+    assert await store.delete_job("reused", 1) == 2
     await put(store._js, "job.reused", b"")
-    assert await store.delete_job("gone", 0, expires=True) == 4
+    assert await store.delete_job("gone", 0) == 4
     while await store.read_job("gone") != (None, 0):  # noqa: ASYNC110
         await asyncio.sleep(0.05)
     assert await store.read_job("reused") == (None, 3)

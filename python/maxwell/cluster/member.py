@@ -151,8 +151,18 @@ class Member:
 
     @property
     def is_connected(self) -> bool:
-        """Whether cluster state is synced and this node's name has no conflict."""
-        return self._is_synced and not self.reconciler.has_name_conflict
+        """Whether cluster state is synced and nothing keeps this node from joining."""
+        leases = self.reconciler.leases
+        return self._is_synced and not (leases.has_name_conflict or leases.awaits_upgrade)
+
+    @property
+    def upgrade_advice(self) -> str:
+        """What to do about peers that run release 0.1; empty if there are none."""
+        names = ", ".join(self.reconciler.membership.ring.outdated)
+        return names and (
+            f"this release cannot work with Maxwell 0.1, which runs on {names}; "
+            "stop every such node, then upgrade it"
+        )
 
     @property
     def is_awaiting_lease(self) -> bool:
@@ -397,6 +407,8 @@ class Member:
                 "another name with `--name NAME`, or wait for that node's lease to expire if it "
                 "has failed"
             )
+        if advice := self.upgrade_advice:
+            return advice
         if self.reconciler.has_lease(self.now_ms()):
             return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"
         return ""
@@ -438,7 +450,7 @@ class Member:
                 await self.nats_warnings.check(store, self.client)
             await asyncio.sleep(interval_s)
             if self.reconciler.successor_of("") == self.name:
-                await self.load_nodes()  # A node of an earlier release does not announce itself.
+                await self.load_nodes()  # A node of release 0.1 does not announce itself.
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""

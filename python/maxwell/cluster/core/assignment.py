@@ -91,15 +91,14 @@ class JobAssignment:
         return self._cache.write(replace(row, node=target))
 
     def _versioned(self, row: JobRow) -> JobRow:
-        ring = self._members.ring
-        return with_required_schema(row, ring.schema if ring.is_upgraded else 1)
+        return with_required_schema(row, self._members.ring.schema)
 
     def is_queued(self, row: JobRow) -> bool:
         """Returns whether a job waits for free cores. A single job does so only once."""
         if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
             return False
         nodes, ring = self._members.nodes, self._members.ring
-        is_newer = row.schema > max(QUEUE_SCHEMA, ring.schema)
+        is_newer = row.schema > ring.schema
         if is_newer and any(nodes[name].schema_max < row.schema for name in ring.up):
             return False  # A node that cannot read the row would discard its message.
         return not row.gpus and (bool(row.batch) or not row.fence)
@@ -160,7 +159,7 @@ class JobAssignment:
         if _is_tied(row) and any(eligible(row.home)):
             return row.home
         ring = self._members.ring
-        found = [*eligible(self._name, *ring.watched)] or islice(eligible(*ring.up), GROUP_SIZE)
+        found = [*eligible(self._name, *ring.group)] or islice(eligible(*ring.up), GROUP_SIZE)
         loaded = [self._with_current_load(n) if n.name == self._name else n for n in found]
         return choose_node(loaded, self.assigned, self._rng, self._name, row.cores)
 
@@ -206,7 +205,7 @@ class JobAssignment:
         # A home node pays from its own ledger, which is empty while a peer holds its accounts.
         is_home = node.name == row.home
         is_funded = self._members.ring.holder_of(row.home) == row.home if is_home else row.grants
-        if not is_funded or node.schema_max < row.schema or node.gpus < row.gpus:
+        if not is_funded or node.schema_max < max(QUEUE_SCHEMA, row.schema) or node.gpus < row.gpus:
             return False
         is_local = node.name == self._name
         if row.vm_checkpoint is not None:

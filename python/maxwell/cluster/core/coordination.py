@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error, killed_row
 from maxwell.cluster.core.lost_bills import with_lost_bill
-from maxwell.cluster.core.placement import rank_coordinators
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,12 +16,9 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Action
     from maxwell.cluster.core.assignment import JobAssignment
     from maxwell.cluster.core.job_cache import JobCache
-    from maxwell.cluster.core.leases import LeaseManager
     from maxwell.cluster.core.membership import Membership
     from maxwell.cluster.core.state_schema import JobRow
 
-COORDINATOR_DELAY_MS: Final = 2_000
-"""Delay before the next node in line assigns a job that the previous node has not assigned."""
 OFFER_TIMEOUT_MS: Final = 3_000
 """Time for a node to accept a job before it is offered to another."""
 REOFFER_DELAY_MS: Final = 5_000
@@ -40,19 +36,18 @@ class Coordination:
         self,
         members: Membership,
         cache: JobCache,
-        leases: LeaseManager,
         assignment: JobAssignment,
         has_checkpoint: Callable[[str], bool],
     ) -> None:
-        self._members, self._cache, self._leases = members, cache, leases
+        self._members, self._cache = members, cache
         self._assignment = assignment
         self._has_checkpoint = has_checkpoint
 
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Claims a waiting job for this node, or offers the job to a peer."""
         assignment, stored = self._assignment, row
-        is_offered, delay_ms = row.node == self._members.name, self._delay_ms(row)
-        if delay_ms is None and not is_offered:
+        is_offered = row.node == self._members.name
+        if not (is_offered or self._coordinates(row)):
             return
         if row.vm_checkpoint is not None:
             row = self._check_checkpoint(row)
@@ -64,7 +59,7 @@ class Coordination:
             return
         offered = self._members.nodes.get(row.node)
         is_open = offered is not None and assignment.is_eligible(row, offered)
-        wait_ms = (delay_ms or 0) + (OFFER_TIMEOUT_MS if is_open else 0)
+        wait_ms = OFFER_TIMEOUT_MS if is_open else 0
         if row.node == "" and row.refused:
             wait_ms += REOFFER_DELAY_MS
         elif row.node == "" and row == stored and not assignment.choose_node(row):
@@ -104,8 +99,7 @@ class Coordination:
             return
         if node is not None and node.epoch < row.epoch:
             return
-        delay_ms = self._delay_ms(row)
-        if delay_ms is None or self._leases.silent_ms(row.node) < delay_ms:
+        if not self._coordinates(row):
             return
         if row.kill_reason is not None:
             actions.append(self._cache.write(killed_row(with_lost_bill(row))))
@@ -117,12 +111,5 @@ class Coordination:
                 self._assignment.offer(replace(row, reason=f"node {row.node} is unreachable"))
             )
 
-    def _delay_ms(self, row: JobRow) -> int | None:
-        """Returns how long this node leaves a job to its peers; None if it always does."""
-        name, nodes, ring = self._members.name, self._members.nodes, self._members.ring
-        if ring.is_upgraded:
-            return 0 if ring.coordinator_of(row.home) == name else None
-        order = rank_coordinators(
-            row.name, [n for n in ring.up if nodes[n].schema_max >= row.schema]
-        )
-        return COORDINATOR_DELAY_MS * (order.index(name) if name in order else len(order))
+    def _coordinates(self, row: JobRow) -> bool:
+        return self._members.ring.coordinator_of(row.home) == self._members.name

@@ -42,10 +42,7 @@ class GpuQueue:
             self._waiting.pop(name, None)
 
     def _coordinates(self, row: JobRow) -> bool:
-        ring = self._members.ring
-        if not ring.is_upgraded and not ring.is_up(row.home):
-            return True  # The next node in line may be too old to read the row.
-        return ring.coordinator_of(row.home) == self._members.name
+        return self._members.ring.coordinator_of(row.home) == self._members.name
 
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Accepts an offer to this node, or withdraws one that was not accepted in time."""

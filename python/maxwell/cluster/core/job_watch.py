@@ -144,8 +144,6 @@ class JobWatch:
     def needs(self, row: JobRow) -> bool:
         """Returns whether this node keeps a row, and is told of its changes."""
         ring = self._members.ring
-        if not ring.is_upgraded:
-            return True
         return self._retains(row) if row.is_settled else self._members.name in ring.involved_in(row)
 
     def poll(self, actions: list[Action]) -> None:
@@ -167,8 +165,6 @@ class JobWatch:
                 cache.forget(name, cache.revision_of(name))
                 self._reread_ms.pop(name, None)
                 self._finished.pop(name, None)
-        if not self._members.ring.is_upgraded:
-            return
         actions += map(ReadJob, sorted(self._unconfirmed)[:READS_PER_SECOND_MAX])
         due = sorted(
             (due_ms, name)
@@ -212,8 +208,6 @@ class JobWatch:
 
     def _notify(self, row: JobRow, revision: int) -> None:
         ring = self._members.ring
-        if not ring.is_upgraded:
-            return
         nodes = ring.involved_in(row)
         if (before := self._cache.rows.get(row.name)) is not None:
             nodes |= ring.involved_in(before)

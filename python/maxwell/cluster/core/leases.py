@@ -13,6 +13,7 @@ from maxwell.cluster.core.state_schema import (
     LEASE_MS,
     MARGIN_MS,
     OVERHEATED,
+    QUEUE_SCHEMA,
     SCHEMA_VERSION,
     NodeRow,
     NodeState,
@@ -156,6 +157,15 @@ class LeaseManager:
             return self.is_duplicate
         return self.is_duplicate or self.silent_ms(self._name) <= LEASE_MS + MARGIN_MS
 
+    @property
+    def awaits_upgrade(self) -> bool:
+        """Whether this node may not join, because a peer of release 0.1 may still hold a lease."""
+        own = self._members.nodes.get(self._name)
+        if self._has_joined or (own and own.is_up and own.schema_max >= QUEUE_SCHEMA):
+            return False  # Leaving would pause its jobs.
+        outdated = self._members.ring.outdated
+        return any(self.silent_ms(name) <= LEASE_MS + MARGIN_MS for name in outdated)
+
     def silent_ms(self, name: str) -> int:
         """Returns for how long this node has listened to a node without seeing its row change."""
         return self._awake_ms - max(self._heard_ms.get(name, 0), self._connected_since_ms)
@@ -209,7 +219,7 @@ class LeaseManager:
         self._advance_clock(now_ms)
         row = self._members.nodes.get(self._name)
         is_fenced = row is None or row is self.rival or row.epoch != self.epoch or not row.is_up
-        if self._name in self._writing or self.has_name_conflict:
+        if self._name in self._writing or self.has_name_conflict or self.awaits_upgrade:
             return
         if self._sent_connection != self._reconnects():
             self._sent_connection = self._reconnects()

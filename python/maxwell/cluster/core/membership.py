@@ -7,7 +7,7 @@ nodes, its group. From all others it receives only announcements, which report a
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -22,14 +22,6 @@ GROUP_SIZE: Final = 8
 """The number of peers that a node watches. As many consecutive failures are detected at once."""
 
 
-class NameClaim(NamedTuple):
-    """Records which node has reserved a name for a pinned process (one that cannot migrate)."""
-
-    node: str
-    revision: int
-    """The store revision at which the node first published the name."""
-
-
 def announced_part(row: NodeRow) -> NodeRow:
     """Returns a node's row without the fields that only its watchers need."""
     return replace(
@@ -41,26 +33,26 @@ class Ring:
     """The roles that follow from the members' announced states, as node `name` sees them.
 
     Attributes:
-        is_upgraded: whether every member supports `QUEUE_SCHEMA`. Until then, every node watches
-            all nodes and all jobs.
-        schema: the newest schema version that every member supports.
-        up: the nodes that are up, in name order.
+        outdated: the peers that are up on release 0.1. They are watched, but have no role.
+        schema: the newest schema version that every member of a later release supports.
+        up: the other nodes that are up, in name order.
         group: the next `GROUP_SIZE` of them after this node.
         watched: the peers whose heartbeats this node receives.
         homes: the home nodes whose jobs this node coordinates.
     """
 
     def __init__(self, name: str, nodes: Mapping[str, NodeRow]) -> None:
-        rows = [row for row in nodes.values() if row.is_up]
-        versions = (row.schema_max for row in nodes.values() if not row.is_removed)
+        old = {n for n, row in nodes.items() if row.schema_max < QUEUE_SCHEMA}
+        self.outdated: Final = sorted(n for n in old - {name} if nodes[n].is_up)
+        rows = [row for row in nodes.values() if row.is_up and row.name not in self.outdated]
+        versions = (row.schema_max for n, row in nodes.items() if not (row.is_removed or n in old))
         self.schema: Final = min([SCHEMA_VERSION, *versions])
-        self.is_upgraded: Final = self.schema >= QUEUE_SCHEMA
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
         self._sick = frozenset(row.name for row in rows if row.problem)
         self._holders = {home: row.name for row in rows for home in row.adopted}
         self.group: Final = self._after(name, GROUP_SIZE)
-        self.watched: Final = self.group if self.is_upgraded else self._after(name, len(rows))
+        self.watched: Final = self.group + self.outdated
         candidates = {name, *self._holders, *(nodes.keys() - self._up)}
         self.homes: Final = frozenset(h for h in candidates if self.coordinator_of(h) == name)
 
@@ -83,7 +75,7 @@ class Ring:
     def coordinator_of(self, home: str) -> str:
         """Returns the node that queues a home node's jobs, and restarts those of failed nodes."""
         holder = self.holder_of(home)
-        return holder if holder in self._up else self.successor_of(home)
+        return holder if holder in self._up or holder in self.outdated else self.successor_of(home)
 
     def involved_in(self, row: JobRow) -> set[str]:
         """Returns the nodes that must learn of every change to a job's row."""
@@ -106,7 +98,7 @@ class Membership:
         name: this node's name.
         nodes: node rows, by name.
         revisions: the store revision of each of those rows.
-        name_claims: the names that watched nodes have reserved for their pinned processes.
+        name_claims: the watched node that has reserved each name for a pinned process.
         changes: counts the updates that changed more than a node's load.
     """
 
@@ -114,7 +106,7 @@ class Membership:
         self.name: Final = name
         self.nodes: Final[dict[str, NodeRow]] = {}
         self.revisions: Final[dict[str, int]] = {}
-        self.name_claims: Final[dict[str, NameClaim]] = {}
+        self.name_claims: Final[dict[str, str]] = {}
         self.changes = 0
         self._ring: Ring | None = None
 
@@ -138,18 +130,17 @@ class Membership:
             self.changes += 1
         names = {*(row.bound or ())} if row.is_up else set[str]()
         for name in {*(before.bound or () if before else ())} - names:
-            if name in self.name_claims and self.name_claims[name].node == row.name:
+            if self.name_claims.get(name) == row.name:
                 del self.name_claims[name]
         for name in names:
-            if self.claim_of(name) is None:
-                self.name_claims[name] = NameClaim(row.name, revision)
+            if not self.claim_of(name):
+                self.name_claims[name] = row.name
         return True
 
-    def claim_of(self, name: str) -> NameClaim | None:
-        """Returns the claim to a name in a current heartbeat, if there is one."""
-        claim = self.name_claims.get(name)
-        is_current = claim and (claim.node == self.name or claim.node in self.ring.watched)
-        return claim if is_current else None
+    def claim_of(self, name: str) -> str:
+        """Returns the node whose current heartbeat claims a name, or an empty string."""
+        node = self.name_claims.get(name, "")
+        return node if node == self.name or node in self.ring.watched else ""
 
     def clear(self) -> None:
         """Forgets all nodes, after a rollback of the store."""

@@ -10,10 +10,8 @@ from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.attempts import LocalAttempt
 from maxwell.cluster.core.job_status import (
-    encode_error,
     exit_record_of,
     killed_row,
-    name_taken_error,
 )
 from maxwell.cluster.core.lost_bills import with_true_bill
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
@@ -193,12 +191,6 @@ class OwnedJobs:
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
         elif is_killed and row.state == "reserved" and not (attempt and attempt.pid):
             actions.append(self._cache.write(killed_row(row)))
-        elif attempt is None and self._has_name_conflict(row):
-            actions.append(
-                self._cache.write(
-                    replace(row, state="ended", ending=encode_error(name_taken_error(row.name)))
-                )
-            )
         elif attempt is None:
             epoch = row.epoch if row.state == "reserved" else 0
             self._cache.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
@@ -300,18 +292,6 @@ class OwnedJobs:
             return False
         return rival.id != self._leases.metrics.id or (
             row.state == "reserved" and rival.state != "left"
-        )
-
-    def _has_name_conflict(self, row: JobRow) -> bool:
-        """Returns whether a peer claimed the job's name for a pinned process before submission."""
-        claim = self._members.claim_of(row.name)
-        return (
-            claim is not None
-            and not self._members.ring.is_upgraded  # The row itself decides.
-            and row.fence == 1
-            and row.state == "reserved"
-            and claim.node != self._members.name
-            and claim.revision < self._cache.seen[row.name].revision
         )
 
 

@@ -7,11 +7,10 @@ energy.
 
 from __future__ import annotations
 
-import hashlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
     from random import Random
 
     from maxwell.cluster.core.state_schema import NodeRow
@@ -73,12 +72,3 @@ def _cost(node: NodeRow, assigned: int) -> tuple[float, float]:
     headroom_mw = max(1, node.headroom_mw - JOB_MW * assigned)
     price = node.price_ppm * (1 + JOB_MW / headroom_mw)
     return price, (node.jobs + assigned) / max(1, node.cells)
-
-
-def rank_coordinators(job: str, nodes: Collection[str]) -> list[str]:
-    """Returns the order in which nodes try to assign a job, using rendezvous hashing."""
-
-    def rank(node: str) -> bytes:
-        return hashlib.blake2b(f"{job}\n{node}".encode(), digest_size=8).digest()
-
-    return sorted(nodes, key=rank)

@@ -83,7 +83,7 @@ class Reconciler:
         self._gpu_queue = GpuQueue(members, cache, assignment)
         self.watch: Final = JobWatch(members, cache)
         self._cache, self._owned = cache, owned
-        self._coordination = Coordination(members, cache, leases, assignment, has_checkpoint)
+        self._coordination = Coordination(members, cache, assignment, has_checkpoint)
         self._announcements = Announcements(members, rng)
         self._is_responsive = is_responsive
         self._swept_ms = self._membership_changes = 0
@@ -163,11 +163,6 @@ class Reconciler:
     def members(self) -> dict[str, NodeRow]:
         """The rows of all nodes that have not been removed, including those that are down."""
         return {name: row for name, row in self.nodes.items() if not row.is_removed}
-
-    @property
-    def is_upgraded(self) -> bool:
-        """See `Ring`."""
-        return self.membership.ring.is_upgraded
 
     @property
     def group(self) -> list[str]:
@@ -270,6 +265,8 @@ class Reconciler:
             for name, attempt in cache.attempts.items():
                 if attempt.is_active:
                     self._owned.stop_unowned(name, attempt, actions)
+            return actions
+        if self.leases.awaits_upgrade:
             return actions
         self._announcements.poll(now_ms, actions)
         self.watch.poll(actions)

@@ -2,7 +2,7 @@
 
 A node drops unknown fields when it rewrites a row. Each job therefore gets the lowest schema
 version that can represent it at submission, and only nodes that support that version handle it.
-Version 1 nodes do not check versions, so later rows are wrapped in an envelope that they skip.
+Rows after version 1 are wrapped in an envelope that names their version.
 `maxwell.config.job_options` has the version that each job option requires.
 """
 
@@ -27,19 +27,8 @@ from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
-_V1_ROW_FIELDS: Final = frozenset({
-    "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
-    "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
-    "reason", "batch", "memory_bytes", "is_urgent", "is_paced", "is_task", "avoided",
-})  # fmt: skip
-_V1_SUBMISSION_FIELDS: Final = frozenset({
-    "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
-})  # fmt: skip
-_REFUSE_SCHEMA: Final = 7
-_NAMED_SERVERS_SCHEMA: Final = 7
-_WILDCARDS_SCHEMA: Final = 7
-CARRIED_PATHS_SCHEMA: Final = 7
-_V1_RESTARTS: Final = ("never", "lost", "always")
+SUBMISSION_SCHEMA: Final = 7
+"""The first schema with carried paths, named servers, wildcard hosts and `on_loop = "refuse"`."""
 
 
 class UnsupportedSchemaError(Exception):
@@ -57,24 +46,21 @@ _node_decoder: Final = msgspec.json.Decoder(NodeRow)
 _job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
-def with_required_schema(row: JobRow, minimum: int = 1) -> JobRow:
+def with_required_schema(row: JobRow, minimum: int = QUEUE_SCHEMA) -> JobRow:
     """Returns a new job's row with the lowest schema version that can represent it."""
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, Any] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
-    versions += [QUEUE_SCHEMA] if row.encrypted_env or process.get("command") == [] else []
-    versions += [_REFUSE_SCHEMA] if process.get("on_loop") == "refuse" else []
-    # An older node would give the job a named server's key, and not count its calls.
-    versions += [_NAMED_SERVERS_SCHEMA] if SERVERS_VARIABLE in (process.get("env") or ()) else []
-    versions += [_WILDCARDS_SCHEMA] if "*" in str(process.get("allow_hosts")) else []
-    versions += [CARRIED_PATHS_SCHEMA] if "carried" in submission else []
+    if (
+        "carried" in submission
+        # An older node would give the job a named server's key, and not count its calls.
+        or SERVERS_VARIABLE in (process.get("env") or ())
+        or "*" in str(process.get("allow_hosts"))
+        or process.get("on_loop") == "refuse"
+    ):
+        versions.append(SUBMISSION_SCHEMA)
     versions += [row.schema] if row.encrypted_env else []
-    is_v1 = (
-        msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
-        and submission.keys() <= _V1_SUBMISSION_FIELDS
-        and row.restart in _V1_RESTARTS
-    )
-    return replace(row, schema=max(minimum, 1 if is_v1 else 2, *versions))
+    return replace(row, schema=max(minimum, QUEUE_SCHEMA, *versions))
 
 
 def encode_row(row: NodeRow | JobRow) -> bytes:

@@ -14,7 +14,7 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.model_bill import ModelBill
 
 QUEUE_SCHEMA: Final = 5
-"""The first schema whose nodes use the work queue, watch only their own jobs and adopt accounts."""
+"""The oldest schema of a peer or a new job. Stored jobs of release 0.1 skip the work queue."""
 PAYER_SCHEMA: Final = 6
 """The first schema whose nodes reserve model calls on the paying account's node."""
 ESCALATION_SCHEMA: Final = 7
@@ -59,8 +59,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     is_removed: bool = False
     """Set by `maxwell node rm`, and cleared by the node's next heartbeat.
 
-    The row is not deleted, because a node that reuses the name must continue from its epoch, and
-    version 1 nodes could not overwrite a delete marker.
+    The row is not deleted, because a node that reuses the name must continue from its epoch.
     """
     cells: int = 0
     price_ppm: int = 1_000_000

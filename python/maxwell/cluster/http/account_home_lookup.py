@@ -10,7 +10,6 @@ import msgspec
 from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
 from maxwell.daemon.http.responses import json_response
@@ -29,7 +28,6 @@ if TYPE_CHECKING:
 
 CACHE_SIZE: Final = 10_000
 """Number of grants whose home node is cached."""
-_ISSUER_PATH: Final = "/v1/cluster/issuer"
 _ISSUERS_PATH: Final = "/v1/cluster/issuers"
 _GRANTS_PATH: Final = "/v1/cluster/grants"
 _RETRY_HINT: Final = (
@@ -77,7 +75,6 @@ class HomeNodes:
         """The public keys of the grants that each peer holds."""
         self._grant_homes: dict[str, tuple[str, _Tenure]] = {}
         self.peer_routes: Final = [
-            Route(_ISSUER_PATH, self._serve_issuer),
             Route(_ISSUERS_PATH, self._serve_issuers),
             Route(f"{_GRANTS_PATH}/{{id}}", self._serve_has_grant),
         ]
@@ -248,10 +245,7 @@ class HomeNodes:
     async def _refresh_issuers(self) -> None:
         tenures = {node: self._tenure(node) for node in self._peers}
         current = {node for node, (seen, _) in self._issuers.items() if seen == tenures.get(node)}
-        nodes, stale = self._member.reconciler.nodes, tenures.keys() - current
-        older = {node for node in stale if nodes[node].schema_max < QUEUE_SCHEMA}
-        found = {node: [key] for node, key in (await self.query(_ISSUER_PATH, str, older)).items()}
-        found |= await self.query(_ISSUERS_PATH, list[str], stale - older)
+        found = await self.query(_ISSUERS_PATH, list[str], tenures.keys() - current)
         for node, keys in found.items():
             self._issuers[node] = tenures[node], keys
 
@@ -269,9 +263,6 @@ class HomeNodes:
             return False
         listed = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
         return any(grant_of(process.account) == PREFIX + grant_id for process in listed.processes)
-
-    async def _serve_issuer(self, _request: Request) -> Response:
-        return json_response(issuer_key())
 
     async def _serve_issuers(self, _request: Request) -> Response:
         if not self._member.ledger.holds(self._member.name):  # The import may add keys.

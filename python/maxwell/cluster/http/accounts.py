@@ -66,11 +66,9 @@ class AccountHandlers:
         """Lists the accounts of all reachable nodes, as `NAME@NODE` where `NAME` is ambiguous."""
         here = self._member.name
         remote = await self._homes.query(f"{api.API}/accounts", list[api.Account])
-        if not self._member.reconciler.is_upgraded:  # Every node still caches every row.
-            remote = {node: self._with_remote_jobs(node, found) for node, found in remote.items()}
         by_home: dict[tuple[str, str], api.Account] = {}
         for node, found in {
-            here: self._with_remote_jobs(here, await self._local()),
+            here: self._with_remote_jobs(await self._local()),
             **remote,
         }.items():
             for account in found:
@@ -90,20 +88,17 @@ class AccountHandlers:
     async def _local(self) -> list[api.Account]:
         return (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
 
-    def _with_remote_jobs(self, node: str, accounts: list[api.Account]) -> list[api.Account]:
+    def _with_remote_jobs(self, accounts: list[api.Account]) -> list[api.Account]:
         """Adds the jobs that run away from their home to the accounts' process counts."""
         counts = Counter(
-            row.account if row.home == node else f"{row.account}@{row.home}"
+            self._member.reconciler.account_of(row)
             for row in self._member.reconciler.unsettled.values()
             if row.state in ("reserved", "running") and row.node != row.home
         )
         return [replace(one, processes=one.processes + counts[one.name]) for one in accounts]
 
     async def _serve_accounts(self, _request: Request) -> Response:
-        accounts = await self._local()
-        if self._member.reconciler.is_upgraded:
-            accounts = self._with_remote_jobs(self._member.name, accounts)
-        return json_response(accounts)
+        return json_response(self._with_remote_jobs(await self._local()))
 
     async def open_account(self, request: Request) -> Response:
         """Opens an account on this node, or on the node given as `NAME@NODE`."""

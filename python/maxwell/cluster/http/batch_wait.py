@@ -39,7 +39,7 @@ async def wait_through_takeover(
 
     async def final_status() -> AsyncIterator[bytes]:
         body, retries = await reading, 0
-        while member.reconciler.is_upgraded and retries < RETRIES_MAX and _is_interrupted(body):
+        while retries < RETRIES_MAX and _is_interrupted(body):
             await asyncio.sleep(RETRY_S)
             retries += 1
             with suppress(MaxwellError):  # No node has the batch yet.
@@ -62,7 +62,7 @@ async def _first_response(
         try:
             return await wait()
         except MaxwellError:
-            if not (member.reconciler.is_upgraded and await _may_be_moving(member, name)):
+            if not await _may_be_moving(member, name):
                 break
         await asyncio.sleep(RETRY_S)
     return await wait()  # It may have arrived during the check.

@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.http.account_home_lookup import home_down_error
-from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.peer_process_lookup import PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_files
 from maxwell.cluster.jobs.vms.images import with_image_digest
@@ -28,7 +28,7 @@ from maxwell.errors import ConfigError, MaxwellError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+    from starlette.types import ASGIApp, Receive, Scope, Send
 
     from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.http.handlers import ClusterHandlers
@@ -188,29 +188,13 @@ class HomeForwarder:
         forwarded = _ForwardedSubmission(
             replace(spec, has_default_parallel=False), directory, spec.has_default_parallel
         )
-        proxy = self._proxy.to(
+        return self._proxy.to(
             node,
             grant=None,
             unreachable=home_down_error(f"account {account!r}", node),
             body=encode(forwarded),
             files=(*spec.files.values(), *([directory.digest] if directory else [])),
         )
-
-        def is_cached() -> bool:
-            has_row = not (spec.attach or spec.tasks) and "count" not in (spec.process or {})
-            if not has_row or member.reconciler.is_upgraded:  # Handlers load rows on demand.
-                return True
-            return any(row.id == spec.id for row in member.jobs.values())
-
-        async def respond(scope: Scope, receive: Receive, send: Send) -> None:
-            async def send_when_cached(message: Message) -> None:
-                if message.get("status") == _CREATED:  # The client's next request needs the row.
-                    await member.wait_until(is_cached, timeout_s=PEER_TIMEOUT_S)
-                await send(message)
-
-            await proxy(scope, receive, send_when_cached)
-
-        return respond
 
     async def _accept(self, request: Request) -> ASGIApp:
         forwarded = await read_json_body(request, _ForwardedSubmission, has_tasks=True)

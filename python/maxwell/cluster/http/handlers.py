@@ -315,6 +315,8 @@ class ClusterHandlers(LocalHandlers):
         await member.wait_until(lambda: not member.is_awaiting_lease)
         if member.is_connected:
             return await self.router.submit(submission)
+        if may_be_stored and member.reconciler.leases.awaits_upgrade:
+            raise NodeError(f"the job was not submitted: {member.upgrade_advice}", code="MX2030")
         if may_be_stored and not member.reconciler.has_name_conflict and await self._has_joined():
             raise cluster_timeout_error("the job was not submitted")
         return await super().take(submission)

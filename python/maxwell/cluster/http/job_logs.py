@@ -186,13 +186,8 @@ class ClusterLogs:
                 code="MX2031",
                 hint="check its status with `maxwell node ls`",
             )
-        query = urlencode({**self._forwarded, "from": start})
+        query = urlencode({**self._forwarded, "from": start, "pid": attempt.pid})
         path = f"{API}/processes/{self._row.name}/logs?{query}"
-        on_node = [a for run in _runs(self._row) for a in run if a.node == attempt.node]
-        is_latest = [attempt] == on_node[-1:]
-        # Version 1 nodes reject `pid` and serve only their latest attempt.
-        if self._member.reconciler.nodes[attempt.node].schema_max > 1 or not is_latest:
-            path += f"&pid={attempt.pid}"
         return (await self._member.relay.stream(attempt.node, path))[1]
 
 

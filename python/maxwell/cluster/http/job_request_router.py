@@ -51,7 +51,7 @@ class JobLocator:
         if (
             row is not None
             and row.state == "ended"
-            and (row.superseded_on or await self.peers.has_live_process(name))
+            and (row.superseded_on or await self._member.pinned.is_used_by_peer(name))
         ):
             return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:

@@ -32,6 +32,8 @@ def membership_of(member: Member) -> Membership:
         reason = "cannot join the cluster: another node has its name or a copy of its state"
         if member.is_awaiting_lease:
             reason = "is waiting for its earlier lease to expire"
+    elif reconciler.leases.awaits_upgrade:
+        state, reason = "refused", f"cannot join the cluster: {member.upgrade_advice}"
     elif not is_connected:
         state, reason = "disconnected", "has no connection to NATS"
     elif not has_lease:
@@ -40,13 +42,14 @@ def membership_of(member: Member) -> Membership:
         reason += f" ({member.nats_warnings.outage})"
     if reason and not has_lease and reconciler.attempts:
         reason += "; its cluster jobs are paused"
+    advice = [member.upgrade_advice] if member.upgrade_advice and state != "refused" else []
     return Membership(
         name=member.name,
         state=state,
         reason=reason and f"node {member.name} {reason}",
         is_connected=is_connected,
         has_lease=has_lease,
-        warnings=member.nats_warnings.current,
+        warnings=[*member.nats_warnings.current, *advice],
         missing_nodes=sorted(
             name
             for name, row in reconciler.members.items()

@@ -68,7 +68,7 @@ class NodeHandlers:
         """
         name: str = request.path_params["name"]
         member, reconciler = self._member, self._member.reconciler
-        self._check_no_name_conflict()
+        self._check_may_join()
         if not member.is_connected:
             raise cluster_timeout_error(f"node {name} was not removed")
         row = reconciler.members.get(name)
@@ -91,7 +91,7 @@ class NodeHandlers:
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining a node."""
-        self._check_no_name_conflict()
+        self._check_may_join()
         requested = await read_json_body(request, Drain)
         if request.path_params["name"] == self._member.name:
             return await self.drain_local(requested)
@@ -116,8 +116,11 @@ class NodeHandlers:
             await self._member.relay.request(name, "POST", f"{NODES}/{name}/fan")
         return Response(status_code=204)
 
-    def _check_no_name_conflict(self) -> None:
+    def _check_may_join(self) -> None:
         local_name = self._member.name
+        if self._member.reconciler.leases.awaits_upgrade:
+            advice = self._member.upgrade_advice
+            raise NodeError(f"this node has not joined the cluster: {advice}", code="MX2030")
         if self._member.is_awaiting_lease:
             raise NodeError(
                 f"this node has not joined the cluster: node {local_name} is waiting for its "
@@ -135,7 +138,7 @@ class NodeHandlers:
     def _target_node(self, request: Request) -> str:
         """Returns the requested node's name after checking that the node is up."""
         name: str = request.path_params["name"]
-        self._check_no_name_conflict()
+        self._check_may_join()
         node = self._member.reconciler.nodes.get(name)
         if node is None or not node.is_up:
             raise NodeError(

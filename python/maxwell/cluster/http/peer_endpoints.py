@@ -10,7 +10,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
-from maxwell.cluster.jobs.bill_delivery import BILL_PATH, SETTLE_PATH
+from maxwell.cluster.jobs.bill_delivery import SETTLE_PATH
 from maxwell.cluster.jobs.call_reports import CALLS_PATH
 from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import FILES_PATH, IMAGES_PATH, ReplicationRequest
@@ -21,7 +21,7 @@ from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, 
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ReportCalls, Settle
+from maxwell.daemon.rpc.batch_messages import ExtendGrant, ReportCalls, Settle
 from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
@@ -53,7 +53,6 @@ class PeerHandlers:
     def routes(self) -> list[Route]:
         """The peer-only routes, served in addition to the client API."""
         return [
-            Route(BILL_PATH, self.pay, methods=["POST"]),
             Route(SETTLE_PATH, self.settle, methods=["POST"]),
             Route(EXTEND_PATH, self.extend_reservation, methods=["POST"]),
             Route(CALLS_PATH, self.approve_calls, methods=["POST"]),
@@ -74,11 +73,6 @@ class PeerHandlers:
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
             Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
-
-    async def pay(self, request: Request) -> Response:
-        """Pays a peer for running a job that was submitted to this node."""
-        await self._member.billing.pay(await read_json_body(request, Bill))
-        return Response(status_code=204)
 
     async def settle(self, request: Request) -> Response:
         """Pays a peer's bills from the accounts of a home node, if this node holds them."""

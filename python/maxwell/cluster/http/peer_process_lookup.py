@@ -48,7 +48,7 @@ class PeerProcesses:
 
     async def _search(self, name: str) -> api.Process | None:
         row, ring = self._member.jobs.get(name), self._member.reconciler.membership.ring
-        owner = ring.holder_of(row.superseded_on) if row and ring.is_upgraded else ""
+        owner = ring.holder_of(row.superseded_on) if row else ""
         is_peer = owner != self._member.name and ring.is_up(owner)
         if is_peer and (owned := await self._query(owner, name)) is not None:
             return owned
@@ -65,22 +65,6 @@ class PeerProcesses:
         supersedes_job = row is not None and row.superseded_on == process.node
         is_last_attempt = row is not None and (row.node, row.pid) == (process.node, process.pid)
         return process.outcome is None, supersedes_job, is_last_attempt, process.submitted_at
-
-    async def has_live_process(self, name: str) -> bool:
-        """Returns whether a live pinned process on a peer has this name.
-
-        Load the name's row first. Older peers publish these names in their heartbeats instead, and
-        are queried only if they have too many.
-        """
-        reconciler = self._member.reconciler
-        if reconciler.is_upgraded:
-            return await self._member.pinned.is_used_by_peer(name)
-        claim = reconciler.membership.claim_of(name)
-        if claim is not None and claim.node != reconciler.name:
-            return True
-        unlisted = [node for node in self.nodes if reconciler.nodes[node].bound is None]
-        responses = await asyncio.gather(*(self._query(node, name) for node in unlisted))
-        return any(found is not None and found.outcome is None for found in responses)
 
     async def _query(self, node: str, name: str) -> api.Process | None:
         try:

@@ -104,15 +104,9 @@ class ProcessLister:
     ) -> _Listing:
         relay = self._member.relay
         with suppress(MaxwellError):
-            if self._member.reconciler.is_upgraded:
-                path = (
-                    f"{LISTING_PATH}?{urlencode({'all': int(wanted.all), 'prefix': wanted.prefix})}"
-                )
-                reply = await relay.request(node, "GET", path, timeout_s=timeout_s)
-                return msgspec.json.decode(reply.body, type=_Listing)
-            path = f"{api.API}/processes{'?all=1' if wanted.all else ''}"
-            reply = await relay.request(node, "GET", path, timeout_s=timeout_s)
-            return _Listing(msgspec.json.decode(reply.body, type=list[api.Process]))
+            query = urlencode({"all": int(wanted.all), "prefix": wanted.prefix})
+            reply = await relay.request(node, "GET", f"{LISTING_PATH}?{query}", timeout_s=timeout_s)
+            return msgspec.json.decode(reply.body, type=_Listing)
         return _Listing()
 
     async def _serve(self, request: Request) -> Response:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
-from maxwell.cluster.core.row_versions import CARRIED_PATHS_SCHEMA
+from maxwell.cluster.core.row_versions import SUBMISSION_SCHEMA
 from maxwell.cluster.core.state_schema import ESCALATION_SCHEMA, PAYER_SCHEMA, JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.daily_limits import (
@@ -149,7 +149,6 @@ class SubmissionRouter:
         self._member = member
         self._uploads = uploads
         self._locator = locator
-        self._peers = locator.peers
         self._lister = ProcessLister(member, engine, locator)
         self._names = NameGenerator()
         self._submit_to_engine = submit_local
@@ -322,7 +321,7 @@ class SubmissionRouter:
         _, below = split_workdir(spec.process, spec.tasks and spec.tasks.columns)
         is_judged = "judge" in spec.process
         is_optional = spec.carried and not (below or is_judged or spec.is_retry)
-        if is_optional and self._member.reconciler.membership.ring.schema < CARRIED_PATHS_SCHEMA:
+        if is_optional and self._member.reconciler.membership.ring.schema < SUBMISSION_SCHEMA:
             # The client then omits it, as it does when an older node names the field.
             raise ConfigError("the field `carried` needs every node upgraded", code="MX1009")
         if directory is not None:  # The paths exist only on the peer.
@@ -529,11 +528,11 @@ class SubmissionRouter:
         """Returns whether an unfinished job or a process on a peer has this name."""
         row = self._member.jobs.get(name)
         is_job = row is not None and row.state != "ended"
-        return is_job or await self._peers.has_live_process(name)
+        return is_job or await self._member.pinned.is_used_by_peer(name)
 
     async def _is_live(self, name: str) -> bool:
         """Returns whether a live process on any node has this name."""
-        return await self._member.pinned.holds(name) or await self._peers.has_live_process(name)
+        return self._member.pinned.is_used(name) or await self._member.pinned.is_used_by_peer(name)
 
     async def _wait_for_start(self, row: JobRow) -> None:
         """Waits until a job runs, unless it stays queued because no node has room for it."""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
+from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import Bill, Settle
 from maxwell.errors import MaxwellError, NodeError
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 SETTLE_PATH: Final = "/v1/cluster/settlements"
-BILL_PATH: Final = "/v1/cluster/bills"
-"""Takes one bill for the receiver's own accounts. Nodes before `QUEUE_SCHEMA` know only this."""
 TIMEOUT_S: Final = 5.0
 _OLD_COUNTERS: Final = 9
 """The number of usage counters that nodes before `PAYER_SCHEMA` accept."""
@@ -60,7 +58,7 @@ class BillSender:
         self._member.reconciler.amend(row.name, row.id, change)
 
     async def send_overdue(self) -> None:
-        """Bills the attempts whose exit was not observed, or whose older home was unreachable."""
+        """Bills the attempts whose exit was not observed."""
         reconciler = self._member.reconciler
         attempts = reconciler.attempts
         overdue = [
@@ -70,7 +68,7 @@ class BillSender:
             if attempt.node == self._member.name
             and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
             and (row.name not in attempts or attempts[row.name].fence != attempt.fence)
-            and not (attempt.used and self._is_upgraded(row.home))
+            and not attempt.used
         ]
         if not overdue or reconciler.has_name_conflict:
             return
@@ -80,20 +78,12 @@ class BillSender:
         exited = [(row, one) for row, one in overdue if (row.name, one.pid) not in active]
         await asyncio.gather(*(self.send(row, one, one.pid) for row, one in exited))
 
-    def _is_upgraded(self, name: str) -> bool:
-        node = self._member.reconciler.nodes.get(name)
-        return node is not None and node.schema_max >= QUEUE_SCHEMA
-
     async def _post(self, home: str, bills: list[Bill]) -> None:
         holder = self._member.reconciler.holder_of(home)
-        if not self._is_upgraded(holder):
-            path, bodies = BILL_PATH, bills
-        elif self._member.reconciler.nodes[holder].is_up:
-            path, bodies = SETTLE_PATH, [Settle(bills, home)]
-        else:
+        if not self._member.reconciler.membership.ring.is_up(holder):
             raise NodeError(f"node {holder} is down", code="MX2031")
-        for body in map(msgspec.json.encode, bodies):
-            await self._member.relay.request(holder, "POST", path, body, timeout_s=TIMEOUT_S)
+        body = msgspec.json.encode(Settle(bills, home))
+        await self._member.relay.request(holder, "POST", SETTLE_PATH, body, timeout_s=TIMEOUT_S)
 
 
 def bills_of(row: JobRow, attempt: RemoteAttempt) -> list[Bill]:

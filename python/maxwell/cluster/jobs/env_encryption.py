@@ -30,9 +30,6 @@ if TYPE_CHECKING:
 
 _NONCE_BYTES: Final = 12
 _PURPOSE: Final = b"maxwell job environment"
-_NOT_UPGRADED: Final = (
-    "its environment variables are stored in NATS unencrypted, because not every node is upgraded"
-)
 
 
 class EnvEncryption:
@@ -52,8 +49,6 @@ class EnvEncryption:
         work = msgspec.json.decode(row.work, type=Submission)
         if not (env := (work.process or {}).pop("env", None)):
             return row
-        if not self._reconciler.is_upgraded:
-            return replace(row, warnings=(*row.warnings, _NOT_UPGRADED))
         row = with_required_schema(row, row.schema)  # It depends on the variables.
         encrypted = self._encrypt(msgspec.json.encode(env)).decode()
         return replace(row, work=msgspec.json.encode(work).decode(), encrypted_env=encrypted)
@@ -76,8 +71,7 @@ class EnvEncryption:
 
     def key_check(self) -> str:
         """Returns a ciphertext for a peer's `require_key`; empty if encryption is not in use."""
-        is_required = self._is_configured() and self._reconciler.is_upgraded
-        return self._encrypt(b"").decode() if is_required else ""
+        return self._encrypt(b"").decode() if self._is_configured() else ""
 
     def require_key(self, key_check: str) -> None:
         """Checks that this node can decrypt what a peer is about to send."""

@@ -1,7 +1,7 @@
 """Reserves cluster-wide names for pinned processes, which run only on this node.
 
 A pinned process takes its name by compare-and-set on the job row of that name, as a cluster job
-does. Earlier releases read such names from heartbeats instead, where the earlier write wins.
+does. Heartbeats list the names too, for processes that started without NATS.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 PINNED_NAMES_MAX: Final = 64
-"""Maximum number of process names in a heartbeat. Above this, peers query the node instead."""
+"""Maximum number of process names in a heartbeat."""
 PUBLISH_TIMEOUT_S: Final = 3.0
 NAMES_PATH: Final = "/v1/cluster/names/"
 
@@ -75,7 +75,7 @@ class PinnedProcesses:
         members, row = self._member.reconciler.membership, self._member.jobs.get(name)
         claim = members.claim_of(name)  # A process that started without NATS has no row.
         nodes = {
-            claim.node if claim else "",
+            claim,
             members.ring.holder_of(row.superseded_on if row else ""),
         }
         for node in filter(members.ring.is_up, nodes - {members.name}):
@@ -113,24 +113,6 @@ class PinnedProcesses:
         id_, home = secrets.token_hex(16), self._member.name
         return JobRow(name=name, id=id_, home=home, work="", schema=QUEUE_SCHEMA, state="ended")
 
-    async def holds(self, name: str) -> bool:
-        """Returns whether a live process or a pending submission on this node uses `name`.
-
-        If the name is unused but still published, sends a heartbeat and waits for the claim to
-        disappear. Otherwise, older peers would reject that name until the next heartbeat.
-        """
-        reconciler = self._member.reconciler
-
-        def is_current() -> bool:
-            claim = reconciler.membership.claim_of(name)
-            return self.is_used(name) or claim is None or claim.node != reconciler.name
-
-        if not (reconciler.is_upgraded or is_current()):
-            reconciler.request_heartbeat()
-            self._member.wake()
-            await self._member.wait_until(is_current, timeout_s=PUBLISH_TIMEOUT_S)
-        return self.is_used(name)
-
     async def claim(self, name: str) -> bool:
         """Tries to reserve a process name across the cluster, and returns whether it succeeded.
 
@@ -138,21 +120,7 @@ class PinnedProcesses:
         """
         self._claimed.add(name)
         self._publish()
-        reconciler = self._member.reconciler
-        if reconciler.is_upgraded:
-            return await self._take_row(name)
-
-        def is_published() -> bool:
-            row = reconciler.nodes.get(reconciler.name)
-            return row is not None and (row.bound is None or name in row.bound)
-
-        # Without a lease, peers cannot see the claim.
-        if reconciler.has_lease(self._member.now_ms()):
-            await self._member.wait_until(is_published, timeout_s=PUBLISH_TIMEOUT_S)
-        other, job = reconciler.membership.claim_of(name), reconciler.jobs.get(name)
-        return (other is None or other.node == reconciler.name) and (
-            job is None or job.state == "ended"
-        )
+        return await self._take_row(name)
 
     def release(self, name: str) -> None:
         """Drops a name claim once its submission has succeeded or failed."""
@@ -169,8 +137,8 @@ class PinnedProcesses:
 
     async def wait_superseded(self, names: list[str]) -> None:
         """Waits briefly until each name refers to the new pinned process, not to a finished job."""
-        if self._member.reconciler.is_upgraded:  # A fleet file claims no names in advance.
-            await asyncio.gather(*map(self._take_row, {*names} - self._claimed))
+        # A fleet file claims no names in advance.
+        await asyncio.gather(*map(self._take_row, {*names} - self._claimed))
         await self._member.wait_until(
             lambda: not any(map(self._is_shadowed, names)), timeout_s=PUBLISH_TIMEOUT_S
         )
@@ -205,14 +173,8 @@ class PinnedProcesses:
         self._publish()
 
     def _publish(self) -> None:
-        """Puts the names in the next heartbeat, which is sent at once if older nodes need it."""
+        """Puts the names in the next heartbeat."""
         reconciler = self._member.reconciler
         names = (self.live_names - reconciler.attempts.keys()) | self._claimed
         pinned = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
-        published = reconciler.metrics.bound
-        if pinned != published:
-            reconciler.metrics = replace(reconciler.metrics, bound=pinned)
-            has_grown = published is not None and (pinned is None or not {*pinned} <= {*published})
-            if has_grown and not reconciler.is_upgraded:
-                reconciler.request_heartbeat()
-                self._member.wake()
+        reconciler.metrics = replace(reconciler.metrics, bound=pinned)

@@ -14,7 +14,7 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.core import actions, row_versions
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.jobs.error_boundary import log
-from maxwell.cluster.transport.jetstream import ALL_KEYS, ClusterStore, key_of
+from maxwell.cluster.transport.jetstream import ClusterStore, key_of
 from maxwell.cluster.transport.payload_limit import fit_row
 from maxwell.errors import NodeError
 
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.transport.connection import Client
 
-WATCH_TIMEOUT_S: Final = 1.0
-"""Maximum wait for an acknowledged write to appear in the subscription to store updates."""
 READ_TIMEOUT_S: Final = 3.0
 FIRST_SYNC_MS: Final = 10_000
 """How long after start-up lookups wait for the cluster's rows."""
@@ -99,9 +97,7 @@ class RowSync:
 
     def _watched_keys(self) -> Sequence[str]:
         ring = self._reconciler.membership.ring
-        if not ring.is_upgraded:
-            return ALL_KEYS
-        names = ["*"] if len(ring.up) <= GROUP_SIZE + 1 else [self._member.name, *ring.group]
+        names = ["*"] if len(ring.up) <= GROUP_SIZE + 1 else [self._member.name, *ring.watched]
         return ["member.*", *(key_of("node", name) for name in names)]
 
     def _on_job(self, name: str, row: JobRow | None, revision: int) -> None:
@@ -177,7 +173,7 @@ class RowSync:
     def _is_current(self, name: str) -> bool:
         """Returns whether this node is told of every change to a job's row."""
         row = self._reconciler.unsettled.get(name)
-        return self._reconciler.watch.needs(row) if row else not self._reconciler.is_upgraded
+        return row is not None and self._reconciler.watch.needs(row)
 
     async def load_job(self, name: str) -> JobRow | None:
         """Returns any job's row, and caches it briefly.
@@ -290,12 +286,6 @@ class RowSync:
         try:
             revision = await self.store.write(action)
             self._is_full &= revision is None
-            if revision is not None and not self._reconciler.is_upgraded:
-                # Older nodes claim names in heartbeats, so apply all earlier revisions first.
-                store = self.store
-                await self.wait_until(
-                    lambda: store.last_revision >= revision, timeout_s=WATCH_TIMEOUT_S
-                )
         except NodeError as error:
             if error.code == "MX1006":
                 self._log_oversized(error)
@@ -339,10 +329,7 @@ class RowSync:
 
     async def _delete_job(self, name: str, revision: int) -> None:
         assert self.store is not None
-        # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
-        nodes = () if self._reconciler.is_upgraded else self._reconciler.nodes.values()
-        expires = all(node.schema_max > 1 for node in nodes if node.is_up)
-        if deleted := await self.store.delete_job(name, revision, expires=expires):
+        if deleted := await self.store.delete_job(name, revision):
             self._on_job(name, None, deleted)
         else:
             await self.execute(actions.ReadJob(name))

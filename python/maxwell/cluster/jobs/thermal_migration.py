@@ -192,7 +192,7 @@ class ThermalMigration:
             self._job_power_mw.pop(self._hosted[number], None)
             controller.drop(number)
         self._hosted = hosted
-        peers = (reconciler.nodes[name] for name in reconciler.membership.ring.watched)
+        peers = (reconciler.nodes[name] for name in reconciler.membership.ring.group)
         addresses = [node.heat_at for node in peers if node.heat_at]
         controller.meet(
             *(_address(text) for text in addresses if text != reconciler.metrics.heat_at)

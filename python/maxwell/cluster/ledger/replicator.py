@@ -96,7 +96,7 @@ class LedgerReplicator:
     def _is_enabled(self) -> bool:
         reconciler = self._reconciler
         return any(holding.term for holding in self._holdings.held.values()) or (
-            reconciler.has_lease(self._now_ms()) and reconciler.is_upgraded
+            reconciler.has_lease(self._now_ms())
         )
 
     @property

@@ -248,13 +248,10 @@ class ClusterStore:
             with suppress(TimeoutError, NatsError):  # The reconciler repeats it.
                 await self._js.publish(f"{SUBJECTS}{key_of('member', action.row.name)}", data)
 
-    async def delete_job(self, name: str, last: int, *, expires: bool) -> int | None:
-        """Deletes a job if its revision is still `last`, and returns the marker's revision.
-
-        `expires` gives the marker a TTL.
-        """
+    async def delete_job(self, name: str, last: int) -> int | None:
+        """Deletes a job if its revision is still `last`, and returns the marker's revision."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
-        if expires and self._allows_ttl:
+        if self._allows_ttl:
             headers["Nats-TTL"] = str(DELETE_MARKER_TTL_S)
         with suppress(NatsError, TimeoutError):  # The next cleanup retries.
             subject = f"{SUBJECTS}{key_of('job', name)}"

@@ -106,7 +106,7 @@ class VmImages:
         with suppress(VmError):
             return await local_image(digest)
         members = self._member.reconciler.members.values()
-        peers = [row for row in members if row.name != self._member.name and row.schema_max > 2]
+        peers = [row for row in members if row.name != self._member.name]
         nearest = self._member.reconciler.group
         peers.sort(key=lambda node: (node.name not in sources, node.name not in nearest))
         unreachable = [node.name for node in peers if not node.is_up]

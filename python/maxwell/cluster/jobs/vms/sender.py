@@ -21,7 +21,7 @@ from maxwell.cluster.jobs.vms.download import transfer_timeout_s
 from maxwell.cluster.jobs.vms.images import local_image
 from maxwell.cluster.jobs.vms.receiver import POLL_S, TRANSFERS_PATH, VmTransfer
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError, NodeError, VmError
+from maxwell.errors import MaxwellError, NodeError
 from maxwell.vm.disk.sparse import RECORD_BYTES, pack
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.spec import DRIVES
@@ -39,8 +39,6 @@ PREPARE_TIMEOUT_S: Final = 300.0
 RESPONSE_TIMEOUT_S: Final = POLL_S + 15.0
 CONCURRENT_MAX: Final = 2
 """Transfers share one link, so further VMs keep running until it is their turn."""
-_DISK_SCHEMA: Final = 5
-"""The first row schema whose nodes read version 2 checkpoints."""
 
 
 class VmSender:
@@ -65,10 +63,6 @@ class VmSender:
         If this returns, the VM must never resume in place. If it raises, the VM has resumed.
         """
         assert row.vm is not None
-        node = self._member.reconciler.nodes.get(target)
-        if node is not None and node.schema_max < _DISK_SCHEMA:
-            # It would accept the checkpoint, and reject it only after the VM has left this node.
-            raise VmError(f"node {target} runs an older release of Maxwell", code="MX2106")
         image = await local_image(row.vm.image)
         request = VmTransfer(
             name=row.name,
