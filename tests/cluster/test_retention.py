@@ -39,6 +39,7 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         unsettled = property(lambda _: views.pop())  # Ends the loop after two iterations.
 
     member = SimpleNamespace(
+        job_listeners=[],
         clock=SYSTEM_CLOCK,
         is_connected=is_connected,
         reconciler=View(has_lease=lambda _: has_lease, group=[]),

@@ -206,12 +206,16 @@ class JobFiles:
     async def _repair(self, rows: list[JobRow]) -> bool:
         """Renews replicas and replaces lost ones. Returns False if any is still missing."""
         reconciler, failed = self._member.reconciler, set[str]()
+        pinned = {*itertools.chain(*self._pinned.values())}  # A batch's jobs share their files.
+        copied = set(filter(self.replicas.node_of, pinned))
         for row in rows if reconciler.group else ():
             digests = self._pinned[row.id, row.folder]
             if row.state == "ended":
                 is_waiting = row.folder != row.sent and not self._is_up(row.directory_node)
                 is_covered = row.schema >= RESULTS_SCHEMA and has_kept_result(row)
                 digests = [row.folder] if is_waiting and not is_covered else []
+            if copied.issuperset(digests):
+                continue
             due = [d for d in digests if d not in failed and not self.replicas.node_of(d)]
             if not (due and self.is_responsible(row)):
                 continue

@@ -343,8 +343,9 @@ class RemoteBilling:
         """Reserves a share, and ends a job whose account can never pay for its restart."""
         reconciler = self._member.reconciler
         account = reconciler.account_of(row)
+        reserve = self.shares.reserve_with_others if row.batch else self.reserve
         try:
-            return await self.reserve(account, row.funds)
+            return await reserve(account, row.funds)
         except MaxwellError as error:
             is_restart = row.state == "waiting" and row.fence and row.vm_checkpoint is None
             is_short = is_restart and error.code == INSUFFICIENT_FUNDS

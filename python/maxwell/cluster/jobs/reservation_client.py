@@ -6,6 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle, Shares
+from maxwell.daemon.services.reservations import SHARES_MAX
 from maxwell.errors import MaxwellError
 from maxwell.util.coalescer import Coalescer
 
@@ -34,6 +35,7 @@ class ReservationClient:
         self._member = member
         self._engine = engine
         self._settlements = Coalescer(self._settle)
+        self._groups = Coalescer(self._reserve_group, SHARES_MAX)
         self.starting_credits: Counter[str] = Counter()
         self._ranges: dict[str, tuple[JobRow, list[str]]] = {}
         """Each batch's template and the shares that it has reserved ahead, by template ID."""
@@ -44,6 +46,18 @@ class ReservationClient:
     async def reserve(self, account: str, credits: int) -> str:
         """Returns a share for one attempt, or raises MX1301 if the balance is too low."""
         return self._issue((await self._reserve(account, credits))[0])
+
+    async def reserve_with_others(self, account: str, credits: int) -> str:
+        """Like `reserve`, but concurrent calls share a reservation, of which a node has few."""
+        found: list[str] = []
+        await self._groups.add(f"{credits} {account}", [found])
+        return found[0] if found else await self.reserve(account, credits)
+
+    async def _reserve_group(self, key: str, results: list[list[str]]) -> None:
+        credits, _, account = key.partition(" ")
+        shares = await self._reserve(account, int(credits), len(results))
+        for found, share in zip(results, shares, strict=False):
+            found.append(self._issue(share))
 
     async def take(self, template: JobRow, count: int, ahead: int) -> str:
         """Returns a batch's next share. `count` and `ahead` size a new range; see `Reserve`."""

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
 
 POLL_INTERVAL_S: Final = 0.5
-BUSY_POLL_INTERVAL_S: Final = 0.05
-"""Used while a batch runs, because each job holds its slot until its results are delivered."""
+BATCH_DELAY_S: Final = 0.025
+"""How long a batch's exits gather. Each job holds its slot until its results are delivered."""
 RETRY_MS: Final = 2_000
 SPACE_WAIT_MS: Final = 60_000
 """Once the disk has been full for this long, clients and batches stop waiting for results."""
@@ -77,6 +77,13 @@ class ResultDelivery:
         """Deliveries that the store has yet to record: the row, if its archive can then go."""
         self._retry_at_ms: dict[str, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._has_batch_exits = asyncio.Event()
+        member.job_listeners.append(self._on_row)
+
+    def _on_row(self, name: str) -> None:
+        row = self._member.jobs.get(name)
+        if row and row.batch and row.state == "ended" and row.directory_node == self._member.name:
+            self._has_batch_exits.set()
 
     async def save(
         self, row: JobRow, process: Process, checkpoint: VmCheckpoint | None
@@ -143,16 +150,17 @@ class ResultDelivery:
 
     async def run(self) -> None:
         """Delivers the results of finished jobs, until cancelled."""
-        member, is_busy = self._member, False
+        member = self._member
         while True:
-            await asyncio.sleep(BUSY_POLL_INTERVAL_S if is_busy else POLL_INTERVAL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL_S):
+                    await self._has_batch_exits.wait()
+                    await asyncio.sleep(BATCH_DELAY_S)
+            self._has_batch_exits.clear()
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
                 continue  # This node's view of the jobs may be stale.
-            carried = [row for row in member.reconciler.unsettled.values() if row.folder_at]
-            is_busy = bool(member.files.batch_templates) or any(
-                row.batch and row.directory_node == member.name for row in carried
-            )
-            ended = {row.id: row for row in carried if row.state == "ended"}
+            rows = member.reconciler.unsettled.values()
+            ended = {row.id: row for row in rows if row.state == "ended" and row.folder_at}
             self._delete([self._finished.pop(id_) for id_ in self._finished.keys() - ended.keys()])
             now_ms = member.now_ms()
             self._retry_at_ms = {id_: ms for id_, ms in self._retry_at_ms.items() if ms > now_ms}
