@@ -19,6 +19,8 @@ PAYER_SCHEMA: Final = 6
 """The first schema whose nodes reserve model calls on the paying account's node."""
 ESCALATION_SCHEMA: Final = 7
 """The first schema whose nodes can take over a batch that escalates."""
+ACTIVE_ROWS_SCHEMA: Final = 7
+"""The first schema whose nodes read `Replica.active`."""
 DRAIN_DEADLINE_SCHEMA: Final = 7
 CHARGES_SCHEMA: Final = 7
 """From this version, a report on model calls names its job."""

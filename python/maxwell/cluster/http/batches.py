@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import CHARGES_SCHEMA, JobRow
+from maxwell.cluster.core.state_schema import ACTIVE_ROWS_SCHEMA, CHARGES_SCHEMA, JobRow
 from maxwell.cluster.http.batch_corrections import (
     BatchCorrections,
     counted_status,
@@ -215,7 +215,9 @@ class BatchSubmitter:
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
         used = {b.state.number: self._used_nodes(b) for b in {job.batch for job in exits}}
-        response = await self._engine.request(replace(request, used_nodes=used), ClusterBatches)
+        is_mixed = member.reconciler.membership.ring.schema < ACTIVE_ROWS_SCHEMA
+        request = replace(request, used_nodes=used, has_older_peers=is_mixed)
+        response = await self._engine.request(request, ClusterBatches)
         self._is_admitting = response.is_admitting
         if response.carried is not None:
             member.files.retry_inputs = {

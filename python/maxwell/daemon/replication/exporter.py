@@ -10,9 +10,10 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
-from maxwell.daemon.replication.replica import encode, replica_name
+from maxwell.daemon.replication.replica import encode, replica_name, task_key
 from maxwell.daemon.replication.task_exporter import TaskExporter
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.storage.cursor_store import batch_number
 from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.daemon.storage.state import balance_key
 from maxwell.daemon.storage.usage import reporting_account
@@ -80,6 +81,7 @@ class LedgerExporter:
             usage.billed: partial(self._used, "billed"),
             persistent.batches: self._template,
             persistent.batch_cursors: self._cursor,
+            persistent.batch_active: self._active,
             persistent.batch_totals: self._total,
             persistent.batch_results: self._result,
             persistent.processes: self._pinned,
@@ -198,6 +200,10 @@ class LedgerExporter:
             if template is None or not template.cluster_job:
                 cursor = replace(cursor, cancellation=cursor.cancellation._replace(cause=None))
         return home, f"cursors/{key.partition('/')[2]}", cursor
+
+    def _active(self, key: str, index: int) -> _Row:
+        home, batch = self._exported[self._batches][batch_number(key)]
+        return home, f"active/{task_key(batch.partition('/')[2], index)}", index
 
     def _result(self, _number: int, status: Process) -> _Row:
         home = status.node or self.home_of(status.account)

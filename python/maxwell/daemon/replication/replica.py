@@ -55,6 +55,8 @@ class Replica(msgspec.Struct):
     totals: dict[str, TotalSpend] = {}
     batches: dict[str, BatchTemplate] = {}
     cursors: dict[str, BatchCursor] = {}
+    active: dict[str, int] = {}
+    """The indexes that `CursorStore` keeps apart, by `task_key`. Decoded `cursors` include them."""
     results: dict[str, Process] = {}
     """Finished batches, and the pinned jobs that were lost."""
     records: dict[str, BatchRecord] = {}
@@ -95,7 +97,10 @@ def decode_replica(rows: Rows) -> Replica:
     for name, value in rows.items():
         field, _, key = name.partition("/")
         fields.setdefault(field, {})[key] = msgspec.Raw(value)
-    return msgspec.json.decode(encode(fields), type=Replica, dec_hook=decode_path)
+    replica = msgspec.json.decode(encode(fields), type=Replica, dec_hook=decode_path)
+    for key, index in replica.active.items():
+        replica.cursors[key.rpartition("/")[0]].active.add(index)
+    return replica
 
 
 def task_key(batch: str, index: int) -> str:

@@ -144,6 +144,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     corrections: list[Correction] = []
     used_nodes: dict[int, list[str]] = {}
     """The nodes that are up and have had jobs of the batches in `exits`, by batch number."""
+    has_older_peers: bool = False
+    """See `CursorStore`."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):

@@ -34,6 +34,7 @@ from maxwell.daemon.services.batch_total_raise import raised_job, raised_templat
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.services.task_charges import apply_charges
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
+from maxwell.daemon.storage.cursor_store import CursorStore
 from maxwell.daemon.storage.node_tallies import avoided_nodes, count_job, may_be_to_blame
 from maxwell.daemon.storage.task_outcomes import (
     BLOCKERS,
@@ -192,7 +193,8 @@ class BatchManager:
         self._send = publish
         self._publish_job = publish_job
         self._kill = kill
-        cursors = persistent.batch_cursors.load()
+        self._cursors = CursorStore(persistent)
+        cursors = self._cursors.load()
         self._batches = {
             template.config.name: _Batch(number, template, cursors[number])
             for number, template in persistent.batches.load().items()
@@ -332,6 +334,7 @@ class BatchManager:
         self._batches[batch.config.name] = batch
         batch.queues = self.tasks.step_queues(batch.config.name, batch.cursor)
         self._persistent.batches[batch.number] = batch.template
+        self._cursors.activate(batch.number, batch.config, batch.cursor.active)
         self._save(batch)
         self._publish("submitted", batch.status(self._clock))
 
@@ -409,7 +412,7 @@ class BatchManager:
         if batch.has_queued or batch.cursor.active:
             if batch.template.cluster_job:
                 self._unsynced[batch.number] = batch
-            self._persistent.batch_cursors[batch.number] = batch.cursor
+            self._cursors.save(batch.number, batch.config, batch.cursor)
         else:
             if not batch.cursor.unstarted(batch.config.count):  # No correction may queue a task.
                 batch.cursor.last_index, batch.cursor.skipped = batch.config.count, 0
@@ -443,7 +446,8 @@ class BatchManager:
         self._unsynced.pop(batch.number, None)
         if self._synced.pop(batch.number, None):
             self._ended.add(batch.number)
-        del self._persistent.batches[batch.number], self._persistent.batch_cursors[batch.number]
+        del self._persistent.batches[batch.number]
+        self._cursors.delete(batch.number, batch.config, batch.cursor)
 
     def _retain(self, status: api.Process) -> None:
         self.finished[status.name] = self._persistent.batch_results[status.pid] = status
@@ -467,6 +471,8 @@ class BatchManager:
         if batch is not None and batch.template.submitted_s == template.submitted_s:
             if (cursor.succeeded, cursor.failed) != (batch.cursor.succeeded, batch.cursor.failed):
                 self._persistent.tasks.forget(name)  # The results of some tasks are missing.
+            self._cursors.deactivate(batch.number, batch.config, batch.cursor.active)
+            self._cursors.activate(batch.number, batch.config, cursor.active)
             batch.cursor, batch.synced = cursor, None  # Waiting clients follow its number.
             batch.queues = self.tasks.step_queues(name, cursor)
             totals = [one.total_spend_max_microusd or 0 for one in (batch.config, template.config)]
@@ -564,15 +570,16 @@ class BatchManager:
         if batch.queues is not None:
             step = self._next_step(batch.config, batch.queues)
             assert step is not None, "BUG: the total was not checked"
-            batch.newest_index = batch.queues.take(step)
-            self._save(batch)
-            return batch.newest_index
-        cursor.last_index += 1
-        while cursor.skipped and self.tasks.is_left_out(batch.config.name, cursor.last_index):
-            cursor.last_index, cursor.skipped = cursor.last_index + 1, cursor.skipped - 1
-        cursor.active.add(cursor.last_index)
+            index = batch.newest_index = batch.queues.take(step)
+        else:
+            index = cursor.last_index + 1
+            while cursor.skipped and self.tasks.is_left_out(batch.config.name, index):
+                index, cursor.skipped = index + 1, cursor.skipped - 1
+            cursor.last_index = index
+            cursor.active.add(index)
+        self._cursors.activate(batch.number, batch.config, [index])
         self._save(batch)
-        return cursor.last_index
+        return index
 
     def _can_fund_next(self, batch: _Batch, credits: int) -> bool:
         """Returns whether the account has `credits` for the next job and each one that waits."""
@@ -712,6 +719,7 @@ class BatchManager:
         result = self.tasks.end_job(batch.template, index, exited, problem, blames_node=blames_node)
         cursor, in_row = batch.cursor, batch.cursor.failures_in_row
         cursor.finish(index, exited, result)
+        self._cursors.deactivate(batch.number, batch.config, [index])
         apply_charges(self._persistent.tasks, batch.config.name, cursor, index)
         if batch.template.tasks is not None:
             cursor.add_curve_point(result.history[-1].step)
@@ -740,6 +748,10 @@ class BatchManager:
         self, request: batch_messages.SyncBatches, *, is_admitting: bool = False
     ) -> batch_messages.ClusterBatches:
         """Records the exits of cluster jobs, takes the requested indexes and reports changes."""
+        if request.has_older_peers != self._cursors.has_older_peers:
+            self._cursors.has_older_peers = request.has_older_peers
+            for batch in self._batches.values():
+                self._cursors.save(batch.number, batch.config, batch.cursor)
         provisional = [one for job in request.exits if (one := self._count(job, request))]
         for correction in request.corrections:
             self._correct(correction)

@@ -244,6 +244,7 @@ class PersistentState:
         self.batch_totals: Final = store.table("batch_totals", TotalSpend)
         self.tasks: Final = TaskStore(store)
         self.batch_cursors: Final = store.table("batch_cursors", BatchCursor, is_binding=True)
+        self.batch_active: Final = store.table("batch_active", int, is_binding=True)
         self.batch_results: Final = store.table("batch_results", Process)
         self.results: Final = store.table("results", str)
         self.ended: Final = store.table("ended", ExitedProcess)
