@@ -90,7 +90,7 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
         crowd.callback(home.run, "kill", "agents", check=False)
         wait_until("all have started", lambda: lines("ready") >= count)
         crowd.release()
-        wait_until("their calls are spread out", lambda: lines("calls") >= 1.5 * count)
+        wait_until("all have leases", lambda: lines("calls") >= 2.5 * count)
 
         note(f"measuring {maxwell}, whose account is on process {home.pid}")
         used_ms, calls = cpu_ms(home.pid), lines("calls")

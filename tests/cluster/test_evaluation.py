@@ -148,7 +148,8 @@ def test_survivor_delivers_every_result_and_the_bill(tmp_path_factory, request, 
     assert bill - sum(unconfirmed.values()) <= invoice <= bill
     assert in_flight <= unconfirmed.keys() <= set(TASKS) - finished
     assert all(row["attempts"] != "1" for row in rows if row["id"] in unconfirmed)
-    assert max(unconfirmed.values()) < 1.1 * min(unconfirmed.values()), "one call for each task"
+    lease = 1.1 * min(unconfirmed.values()) + 3 * invoice / len(TASKS)
+    assert max(unconfirmed.values()) < lease, "one reservation, and three times its spending"
 
     survivor.run(f"maxwell node rm {lost}")
     hosts.reconnect(lost, "engine")

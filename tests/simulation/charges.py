@@ -5,6 +5,8 @@ from typing import NamedTuple
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 from simulation.machine.programs import Call
 
+LEASE_FACTOR = 3
+"""A lease covers 30 s at a rate that is measured over at least 10 s."""
 PREMIUM_CREDITS_MAX = 3_000
 """For one call at the highest automatic bid."""
 
@@ -61,7 +63,23 @@ def _calls(attempt):
     price = sum(call.price.energy_uj for call in attempt.calls)
     is_lost = attempt.has_crashed or attempt.node.is_destroyed
     is_settled = attempt.exit_code is not None and not is_lost
-    return Bounds(price, price if is_settled else attempt.reserved.energy_uj)
+    most = price if is_settled else attempt.reserved.energy_uj
+    return Bounds(
+        price, max(most, price + _lease(attempt, "energy_uj") * attempt.node.is_destroyed)
+    )
+
+
+def _asked(attempt):
+    return [step for step in attempt.job.script.steps if isinstance(step, Call)][: attempt.asked]
+
+
+def _lease(attempt, unit):
+    """Returns the most that an attempt may have leased: a grown reservation, and its spending."""
+    if not _is_remote(attempt) or len(calls := _asked(attempt)) < 2:
+        return 0
+    bounds = [getattr(call.bound, unit) for call in calls]
+    spent = sum(getattr(call.price, unit) for call in calls[:-1])
+    return 2 * max(bounds) - min(bounds) + LEASE_FACTOR * spent
 
 
 def premiums(attempt):
@@ -105,12 +123,13 @@ def invoice(attempt):
 def unconfirmed_max(attempt):
     """Returns the micro-dollars that may stay unconfirmed: those of a crashed attempt's last calls.
 
-    One call may have been in flight, and the cost of the previous one still on its way.
+    One call may have been in flight, and the cost of the previous one still on its way. From its
+    second call, a remote attempt may hold a lease instead.
     """
     if not (attempt.has_crashed or attempt.has_lost_cell or attempt.node.is_destroyed):
         return 0
-    bounds = [step.bound for step in attempt.job.script.steps if isinstance(step, Call)]
-    return sum(bound.cost_microusd for bound in bounds[: attempt.asked][-2:])
+    in_flight = sum(call.bound.cost_microusd for call in _asked(attempt)[-2:])
+    return max(in_flight, _lease(attempt, "cost_microusd"))
 
 
 def total(amounts):

@@ -63,7 +63,7 @@ def _bill_problems(name, cost_microusd, unconfirmed_microusd, attempts):
         yield "true bill", f"{shown}, for an invoice of {invoice}"
     most = sum(map(charges.unconfirmed_max, attempts))
     if not 0 <= unconfirmed_microusd <= most:
-        yield "confirmed bill", f"{shown}, but at most {most:,} were in flight"
+        yield "confirmed bill", f"{shown}, but at most {most:,} were in flight or leased"
 
 
 async def _result_problems(submitted, jobs, via, folder):

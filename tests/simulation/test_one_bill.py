@@ -6,9 +6,10 @@ import shutil
 import pytest
 
 from maxwell.client import requests
-from maxwell.daemon.services.remote_calls import SILENCE_S
 from maxwell.observe.batch_explanation import retry_hint
+from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.model_bill import total
+from simulation.charges import LEASE_FACTOR
 from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
@@ -52,7 +53,8 @@ async def assert_one_bill(batch, via):
     for rows in (tasks, days):
         assert unconfirmed == sum(row.unconfirmed_microusd for row in rows)
     assert whole - unconfirmed <= sum(j.invoice_microusd for j in batch.members.values()) <= whole
-    assert all(task.unconfirmed_microusd in (0, CALL.bound.cost_microusd) for task in tasks)
+    lease = CALL.bound.cost_microusd + LEASE_FACTOR * 3 * CALL.price.cost_microusd
+    assert all(task.unconfirmed_microusd <= lease for task in tasks)
 
 
 @pytest.mark.parametrize(("victim", "fault", "restart", "writes"), LOSSES)

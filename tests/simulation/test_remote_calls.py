@@ -150,14 +150,14 @@ async def test_report_and_record_keep_the_dollars_that_were_spent_on_a_lost_node
     b.destroy()
     status = await world.wait(job)
     assert (status.exit_code, job.invoice_microusd) == (0, 60_000)
-    bill = total(status.models)
-    assert (bill.cost_microusd, bill.unconfirmed_microusd) == (62_000, 12_000)
+    bill = total(status.models)  # The second call took a lease of 12,000 + 3 * 10,000.
+    assert (bill.cost_microusd, bill.unconfirmed_microusd) == (82_000, 42_000)
     await asyncio.sleep(5)
-    assert await reported(a) == (62_000, 12_000)
+    assert await reported(a) == (82_000, 42_000)
     await a.client.remove(b)
     await settled(a)
-    assert await reported(a) == (62_000, 12_000)
-    assert await spent_today(a) == {"default": 62_000}
+    assert await reported(a) == (82_000, 42_000)
+    assert await spent_today(a) == {"default": 82_000}
 
 
 @simulated

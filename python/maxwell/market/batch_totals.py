@@ -60,6 +60,10 @@ class BatchTotals:
         if self._by_batch.pop(batch, None) is not None:
             self._changed.add(batch)
 
+    def limit_microusd(self, batch: str) -> int | None:
+        row = self._by_batch.get(batch)
+        return None if row is None else row.limit_microusd
+
     def remaining_microusd(self, batch: str) -> int | None:
         """Returns what calls may still reserve: None if unlimited, negative if exceeded."""
         if (row := self._by_batch.get(batch)) is None:

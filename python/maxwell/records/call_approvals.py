@@ -1,4 +1,4 @@
-"""The messages with which a cluster job has its model calls approved by its account's node.
+"""The messages with which a node leases funds for model calls from an account's node.
 
 A report states totals, so a lost or repeated one is harmless. An answer takes effect only once the
 cluster has stored it.
@@ -6,9 +6,18 @@ cluster has stored it.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+
+REPORT_INTERVAL_S: Final = 4
+"""A node reports this often on all the jobs that hold funds."""
+SILENCE_S: Final = 15
+"""Funds count as unconfirmed after three missed reports, which is before their job can restart."""
+LEASE_AHEAD_S: Final = 30
+"""A lease covers calls' reservations, and this much time at the recent rate of spending."""
 
 
 class CallUsage(msgspec.Struct, frozen=True, array_like=True):
@@ -19,6 +28,10 @@ class CallUsage(msgspec.Struct, frozen=True, array_like=True):
     unconfirmed_microusd: int = 0
     credits: int = 0
     """Their energy, without what the job's own balance has paid."""
+
+    @property
+    def amount(self) -> Amount:
+        return Amount(self.credits, self.cost_microusd)
 
 
 class CallAsk(msgspec.Struct, frozen=True, array_like=True):
@@ -43,7 +56,7 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     batch: str = ""
     used: CallUsage = CallUsage()
     held: Amount = NOTHING
-    """The reservations of the calls in flight against the account and its limits."""
+    """The reservations of the calls in flight, and the unused rest of the lease."""
     in_flight: int = 0
     own_credits: int = 0
     """The credits that the job's own balance can add to a call."""
@@ -51,6 +64,8 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     discarded_microusd: int = 0
     """The cost of the trials that were cut."""
     job: str = ""
+    lease: Amount | None = None
+    """What the attempt would like to hold in all, so that its next calls need not ask."""
 
 
 class PayerLimit(msgspec.Struct, frozen=True):
@@ -72,3 +87,7 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     limits: dict[str, PayerLimit] = {}
     """By `Blocker`."""
     warning: str = ""
+    lease: Amount | None = None
+    """What calls may use beyond the report's `used`. If None, as from 0.3.0, each has to ask."""
+    total_microusd: int | None = None
+    """The `total_spend_max` of the attempt's batch."""

@@ -4,6 +4,7 @@ import asyncio
 
 from maxwell.client import requests
 from simulation.audit import DAY_S
+from simulation.charges import LEASE_FACTOR
 from simulation.machine.programs import Compute, Script, Sleep
 from simulation.money import (
     ABSENCES,
@@ -44,16 +45,16 @@ from simulation.steps import (
 from simulation.stories import story
 from simulation.world import MIDDAY_S, J
 
-LIMIT_MICROUSD = 1_000_000
+LIMIT_MICROUSD = 10_000_000
 AGENT = {"kind": "carried", "account": "lab", "funds": "10 J"}
 
 
 async def _calls_in_flight(world, runner, **terms):
-    """Returns a job or batch in its last calls, with its bill if they are lost, and if not."""
+    """Returns work in its last calls, and its bills if its node is lost, reboots or stays."""
     rng, a = world.plan, world.nodes["a"]
     call, price, bound = priced_call(rng)
     count, done = rng.randint(1, 3), rng.randint(0, 2)
-    script = Script((*[call] * done, call._replace(duration_s=5), Sleep(rng.choice((0, 0, 22)))))
+    script = Script((*[call] * done, call._replace(duration_s=8), Sleep(rng.choice((0, 0, 22)))))
     await limit_lab(a, LIMIT_MICROUSD)
     await run_only_on(runner)
     if count == 1:
@@ -62,17 +63,19 @@ async def _calls_in_flight(world, runner, **terms):
         job = await world.send(task_list(a, [script] * count, **terms))
     calls = count * (done + 1)
     await world.until(lambda: invoice(world) == calls * price)
-    await asyncio.sleep(rng.uniform(1.5, 3))
-    return job, (calls, count * (done * price + bound), count * bound), (calls, calls * price, 0)
+    await asyncio.sleep(rng.uniform(4.5, 6))  # The node has reported on them.
+    lease = bound + LEASE_FACTOR * done * price * (runner is not a)
+    lost, cut = ((calls, count * (done * price + held), count * held) for held in (lease, bound))
+    return job, lost, cut, (calls, calls * price, 0)
 
 
 @story
 async def silent_calls_are_unconfirmed_until_their_node_returns(world):
     rng = world.plan
     is_overnight = rng.random() < 0.25
-    world.unix_s = MIDDAY_S + (DAY_S // 2 - 33) * is_overnight
+    world.unix_s = MIDDAY_S + (DAY_S // 2 - 36) * is_overnight
     a, b = await lab_cluster(world, "ab")
-    job, written_off, true = await _calls_in_flight(world, b)
+    job, written_off, cut, true = await _calls_in_flight(world, b)
     await leave(b, how := rng.choice(("partition", "partition", "pause", "crash", "destroy")))
     if rng.random() < 0.3 and not is_overnight:
         await restart(a)
@@ -87,7 +90,7 @@ async def silent_calls_are_unconfirmed_until_their_node_returns(world):
     await come_back(b)
     await settled(a)
     await asyncio.sleep(3)
-    final = true if how in ("partition", "pause") else written_off
+    final = {"crash": cut, "destroy": written_off}.get(how, true)
     expect((await lab_bill(a), await job_bill(job, a)), (final, final))
     await drain(a, on=False)
     today = final[1]
@@ -103,7 +106,7 @@ async def bill_is_corrected_across_a_takeover(world):
     """The job's node and its home are both away, and return in either order."""
     rng = world.plan
     a, b, c = await lab_cluster(world, "abc")
-    job, written_off, true = await _calls_in_flight(world, c)
+    job, written_off, _, true = await _calls_in_flight(world, c)
     await leave(c, "partition")
     await asyncio.sleep(rng.choice((0, 19)))
     await leave(a, rng.choice(ABSENCES))
@@ -129,7 +132,7 @@ async def bill_is_corrected_across_a_takeover(world):
 async def restarted_job_is_billed_for_both_attempts(world):
     rng = world.plan
     lost, other = rng.sample(await lab_cluster(world, "ab"), 2)
-    job, written_off, true = await _calls_in_flight(world, lost, restart="lost")
+    job, written_off, cut, true = await _calls_in_flight(world, lost, restart="lost")
     await drain(other, on=False)
     await leave(lost, how := rng.choice(("partition", "pause", "crash", "destroy")))
     expect((await world.wait(job, other)).exit_code, 0)
@@ -143,7 +146,7 @@ async def restarted_job_is_billed_for_both_attempts(world):
 
     await check(written_off)
     await come_back(lost)
-    await check(true if how in ("partition", "pause") else written_off)
+    await check({"crash": cut, "destroy": written_off}.get(how, true))
     await check_all(world)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -15,7 +16,7 @@ from maxwell.util.coalescer import Coalescer
 if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.records.call_approvals import CallAnswer
+    from maxwell.records.call_approvals import CallAnswer, CallReport
 
 CALLS_PATH: Final = "/v1/cluster/calls"
 TIMEOUT_S: Final = 10.0
@@ -33,12 +34,12 @@ class CallReporter:
         self._outbox = Coalescer(self._send, GROUP_ITEMS_MAX)
 
     async def send(self, sent: messages.CallsChanged) -> None:
-        """Delivers a report, and passes its answer to the engine."""
+        """Delivers reports, and passes their answers to the engine."""
         with suppress(MaxwellError):  # The node is stopping.
-            await self._outbox.add(sent.home, [sent])
+            await asyncio.gather(*(self._outbox.add(sent.home, [one]) for one in sent.reports))
 
-    async def _send(self, home: str, group: list[messages.CallsChanged]) -> None:
-        member, request = self._member, ReportCalls([sent.report for sent in group], home)
+    async def _send(self, home: str, group: list[tuple[int, CallReport]]) -> None:
+        member, request = self._member, ReportCalls([report for _, report in group], home)
         answers: list[CallAnswer | None] = [None] * len(group)
         with suppress(MaxwellError):  # The engine reports again.
             if (holder := member.reconciler.holder_of(home)) == member.name:
@@ -49,5 +50,5 @@ class CallReporter:
                     holder, "POST", CALLS_PATH, body, timeout_s=TIMEOUT_S
                 )
                 answers[:] = _answers_decoder.decode(reply.body).answers
-        replies = [(s.pid, s.report.version, a) for s, a in zip(group, answers, strict=True)]
+        replies = [(pid, r.version, a) for (pid, r), a in zip(group, answers, strict=True)]
         await self._engine.request(messages.CallsAnswered(replies), messages.Done)

@@ -781,6 +781,10 @@ class BatchManager:
         carried = self.tasks.carried() if ended or request.is_full else None
         return batch_messages.ClusterBatches(changes, ended, provisional, is_admitting, carried)
 
+    def has_charges(self, name: str) -> bool:
+        """Returns whether `charge` decides a batch's bill, which older nodes prevent."""
+        return (cursor := self._progress(name)) is not None and cursor.has_charges
+
     def charge(self, name: str, job: str, attempt: str, used: CallUsage) -> None:
         """Records what the account has paid so far for one attempt of a batch's job."""
         index, store = split_member_name(job)[1], self._persistent.tasks

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Self
 
+from msgspec.structs import astuple
+
 from maxwell.engine.core.spending_limits import without_reserve
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission
-from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY
+from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY, fits
 from maxwell.gateway.engine.funds.shared_limits import LimitMember, LimitRoom
 from maxwell.gateway.shared.billing_ipc import Reserve
 from maxwell.market.payer_limits import LedgerLimits
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
     from maxwell.util.clock import Clock
 
 _CALL: Final = CallRecord(provider="", model="", operation="")
+_LEASE_DIVISOR: Final = 2
+"""A job may lease half of an equal part of a limit's free funds."""
 
 
 class _Funds:
@@ -158,9 +162,10 @@ class RemoteCallQueue(PurseOwner):
             self._amounts[decision.request.id] = decision.amount
         self._scheduler.track(self)
 
-    def answer(self, used: CallUsage) -> CallAnswer:
+    def answer(self, used: CallUsage, wanted: Amount | None) -> CallAnswer:
         """Returns the answer to the latest report, given the calls that are paid for."""
         self.serve()
+        lease = wanted and self._lease(wanted)
         counted, is_denied = (
             used.cost_microusd + self.held.cost_microusd,
             None in self._amounts.values(),
@@ -172,7 +177,27 @@ class RemoteCallQueue(PurseOwner):
         }
         credits = used.credits + self.held.energy_uj + self._ledger.balance(self.payer)
         ceiling = credits if self._charges_energy else None
-        return CallAnswer(dict(self._amounts), ceiling, limits, self._limits.take_warning())
+        total = self._ledger.batch_totals.limit_microusd(self._batch)
+        warning = self._limits.take_warning()
+        return CallAnswer(dict(self._amounts), ceiling, limits, warning, lease, total)
+
+    def _lease(self, wanted: Amount) -> Amount | None:
+        """Holds as much of `wanted` as no other call needs. Only a report can lower the hold."""
+        if self.calls.waiting or None in self._amounts.values():
+            return None
+        units, held = list(astuple(wanted)), astuple(self.held)
+        for member in self.shared_limits:
+            if (room := member.room()) is not None:
+                limit = member.limit
+                if limit.queue or room.free <= 0:
+                    return None
+                part = (room.free + held[limit.dimension]) // (_LEASE_DIVISOR * limit.jobs)
+                units[limit.dimension] = min(units[limit.dimension], part)
+        if self._amounts and not fits(self.held, units):
+            return None
+        lease = Amount(*units)
+        self.set_in_flight(self._reported + lease.beyond(self.held), self._sent_calls)
+        return lease
 
     def close(self) -> None:
         """Releases all holds."""

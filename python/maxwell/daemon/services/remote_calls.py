@@ -1,7 +1,7 @@
-"""Approves and charges the model calls that this node's accounts pay for on other nodes.
+"""Leases funds for, and charges, the model calls that this node's accounts pay for on other nodes.
 
-A call is approved by the same `CallAdmission`, and in the same queues, as a local one. What calls
-in flight hold is stored by share, and not in the account's rows: a node that takes over the ledger
+A call that no lease covers meets the same `CallAdmission` and queues as a local one. What calls
+and leases hold is stored by share, and not in the account's rows: a node that takes over the ledger
 derives the holds again, so that neither node releases one twice.
 
 Reports state totals, so repeats are harmless. An attempt's sandboxes report as `SHARE/PID`, and
@@ -20,7 +20,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.daemon.services.remote_call_queue import RemoteCallQueue
 from maxwell.daemon.storage.state import RemoteCallsRow
 from maxwell.market.daily_limits import DAY_S
-from maxwell.records.call_approvals import CallAnswer, CallUsage
+from maxwell.records.call_approvals import SILENCE_S, CallAnswer, CallUsage
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
     from maxwell.records.call_approvals import CallReport
 
-SILENCE_S: Final = 15.0
-"""Calls count as unconfirmed after three missed reports, which is before their job can restart."""
 _CHECK_INTERVAL_S: Final = 1.0
 
 
@@ -47,6 +45,7 @@ class RemoteCallManager:
         usage: the daily usage.
         charges_energy: whether accounts pay for the energy of calls, as they do under a budget.
         on_charged: see `BatchManager.charge`.
+        has_charges: see `BatchManager.has_charges`.
     """
 
     def __init__(
@@ -58,7 +57,9 @@ class RemoteCallManager:
         *,
         charges_energy: bool,
         on_charged: Callable[[str, str, str, CallUsage], None],
+        has_charges: Callable[[str], bool] = lambda _batch: False,
     ) -> None:
+        self._has_charges = has_charges
         self._ledger, self._scheduler, self._usage = ledger, scheduler, usage
         self._table, self._clock = persistent.remote_calls, persistent.clock.source
         self._charges_energy, self._on_charged = charges_energy, on_charged
@@ -132,11 +133,13 @@ class RemoteCallManager:
         self._heard[share] = self._clock.monotonic_s(), report.version
         queue.update(report)
         row = self._charge(row, report.used)
-        answer = queue.answer(row.used)
+        may_lease = report.lease and (not row.batch or self._has_charges(row.batch))
+        answer = queue.answer(row.used, report.lease if may_lease else None)
         row = replace(row, held=queue.held, in_flight=queue.in_flight)
         if row != stored:
             self._rows[share] = self._table[share] = replace(row, version=report.version)
-            self._attribute(share, row)
+            if (row.used, row.lost_day) != (stored.used, stored.lost_day) or not stored.version:
+                self._attribute(share, row)
         return answer
 
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:
@@ -179,7 +182,7 @@ class RemoteCallManager:
                     self._attribute(share, self._rows[share])
 
     def _write_off(self, row: RemoteCallsRow) -> RemoteCallsRow:
-        """Charges the dollars of calls in flight. Their credits stay held until the bill."""
+        """Charges the dollars that an attempt holds. Its credits stay held until the bill."""
         cost = row.held.cost_microusd
         self._record(row, CallUsage(row.in_flight, cost, cost))
         self._ledger.held_remotely[row.payer] += row.held.energy_uj

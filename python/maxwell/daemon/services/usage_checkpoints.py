@@ -6,6 +6,9 @@ this node has a cluster job's account, the call also waits until its ledger is r
 
 The stored reservation covers the call's cost, so its settlement needs no commit of its own. It is
 part of the next one, at the latest when the epoch ends or a client is told anything.
+
+The cluster's copy includes the job's unused lease, so calls within a lease need no write there.
+A task without limits of its own does not even need that, because its account's ledger has its bill.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from maxwell.daemon.rpc.messages import Checkpoint
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.grants.token import grant_of
 from maxwell.records.call_approvals import CallUsage
-from maxwell.records.model_bill import total
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.model_bill import ModelBill, total
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
@@ -34,6 +38,8 @@ if TYPE_CHECKING:
 
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
+TOKENS_INTERVAL_NS: Final = 300_000_000_000
+"""Interval for the checkpoints that add only token counts to what an account's ledger has."""
 UNREPORTED_S: Final = 30
 """Upper bound on the CPU time that a job can use after its last checkpoint.
 
@@ -50,6 +56,8 @@ class _Replica:
     required: int = 0
     confirmed: int = 0
     due_ns: int = 0
+    covered: Amount = NOTHING
+    """The model usage in the latest checkpoint."""
 
 
 class Checkpoints(UsageStore):
@@ -65,6 +73,7 @@ class Checkpoints(UsageStore):
     Attributes:
         is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
         on_charged: see `BatchManager.charge`.
+        unused_lease: see `PayerReports.unused_lease`.
     """
 
     def __init__(
@@ -78,6 +87,7 @@ class Checkpoints(UsageStore):
         self._owners_file = str(state.absolute() / "object-owners.db")
         self.is_member = False
         self.on_charged: Callable[[str, str, str, CallUsage], None] = lambda _b, _j, _a, _u: None
+        self.unused_lease: Callable[[int], Amount | None] = lambda _job: None
         self._usage = usage
         self._engine = engine
         self._persistent = persistent
@@ -104,7 +114,29 @@ class Checkpoints(UsageStore):
             self._usage.count([entry])
         if entry.replicates_usage or entry.epoch:
             is_awaited = entry.replicates_usage or not entry.config.home_account
-            self._replicate(entry, is_required=is_reservation and is_awaited)
+            replica = self._replicas.get(entry.number)
+            if replica is None or not self._is_covered(entry, replica):
+                self._replicate(entry, is_required=is_reservation and is_awaited)
+            elif is_reservation and is_awaited:
+                replica.required = replica.sent
+
+    def on_lease(self, job: ProcessEntry) -> None:
+        """Replicates the usage of a job whose lease has changed."""
+        if (replica := self._replicas.get(job.number)) is None or job.exit_status is not None:
+            return
+        if _is_billed_by_ledger(job) and self._is_covered(job, replica):
+            return
+        unused = self.unused_lease(job.number)
+        if unused is None or _model_usage(job.worst_usage) + unused != replica.covered:
+            self._replicate(job)
+
+    def _is_covered(self, entry: ProcessEntry, replica: _Replica) -> bool:
+        """Returns whether the cluster already counts a job's calls, as part of a lease."""
+        if self.unused_lease(entry.number) is None:
+            return False
+        if _is_billed_by_ledger(entry):
+            return self._engine.clock.elapsed_ns < replica.due_ns + TOKENS_INTERVAL_NS
+        return _model_usage(entry.worst_usage).beyond(replica.covered) == NOTHING
 
     def object_owner(self, config: ProcessConfig) -> tuple[str, str]:
         """A holder's name spans its grants. The operator's `spend_limit` blocks are one holder."""
@@ -155,6 +187,19 @@ class Checkpoints(UsageStore):
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
         usage = entry.worst_usage.plus(self._unreported_uj(entry), ())
+        if usage.models and (unused := self.unused_lease(entry.number) or NOTHING) != NOTHING:
+            main = max(usage.models, key=lambda bill: bill.cost_microusd)
+            lease = ModelBill(
+                provider=main.provider,
+                model=main.model,
+                energy_uj=unused.energy_uj,
+                cost_microusd=unused.cost_microusd,
+                unconfirmed_uj=unused.energy_uj,
+                unconfirmed_microusd=unused.cost_microusd,
+                reserve_charged=int(not main.reserve_charged),
+            )
+            usage = usage.plus(0, (lease,)).with_errors_of(usage)
+        replica.covered = _model_usage(usage)
         if is_required:
             replica.required = replica.sent
         awaits_ledger = replica.confirmed < replica.required and not entry.config.home_account
@@ -185,6 +230,17 @@ class Checkpoints(UsageStore):
         is_paid = entry.calls is not None and entry.calls.energy.is_paid
         is_limited = config.has_lifetime_limit or ledger.has_daily_limit(config.account)
         return is_paid or is_limited or config.account in ledger.grants or bool(entry.epoch)
+
+
+def _is_billed_by_ledger(entry: ProcessEntry) -> bool:
+    config = entry.config
+    has_spend_max = config.spend_max_microusd not in (None, entry.remote_total_microusd)
+    has_limit = has_spend_max or config.energy_max_uj is not None
+    return bool(config.cluster_batch) and not (has_limit and entry.replicates_usage)
+
+
+def _model_usage(usage: JobUsage) -> Amount:
+    return sum((Amount(bill.energy_uj, bill.cost_microusd) for bill in usage.models), NOTHING)
 
 
 def _affordable_uj(config: ProcessConfig, energy_uj: int, balance: int, usage: JobUsage) -> int:

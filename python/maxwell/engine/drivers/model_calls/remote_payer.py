@@ -1,15 +1,19 @@
 """Reports the model calls of cluster jobs to the nodes that hold their accounts.
 
 `maxwell.daemon.services.remote_calls` answers there. A job has one report outstanding at a time, so
-each report replaces what the previous answer had approved.
+each report replaces what the previous answer had approved. Jobs that stay within their leases
+report together, every `REPORT_INTERVAL_S`. The others report each change at once.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.drivers.model_calls.spending_lease import SpendingLease
 from maxwell.gateway.engine.funds.call_approvals import Approvals
-from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage
+from maxwell.records.call_approvals import REPORT_INTERVAL_S, CallAnswer, CallReport, CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import total, unpaid_credits
 from maxwell.units import NS_PER_S
@@ -26,45 +30,86 @@ RETRY_NS: Final = NS_PER_S // 4
 RETRY_NS_MAX: Final = NS_PER_S
 """The intervals between reports while a call waits for funds or the payer is unreachable."""
 NOTICE_NS: Final = 5 * NS_PER_S
-KEEPALIVE_NS: Final = 5 * NS_PER_S
-"""The same while calls are in flight, which the payer would otherwise charge as unconfirmed."""
+INTERVAL_NS: Final = REPORT_INTERVAL_S * NS_PER_S
 LOST_NS: Final = 30 * NS_PER_S
 """The API process has answered by then, unless it has crashed."""
+
+
+def _next_group_ns(now_ns: int) -> int:
+    return (now_ns // INTERVAL_NS + 1) * INTERVAL_NS
 
 
 class PayerReports:
     """Sends each job's report when it is due.
 
     Attributes:
-        send: passes a home node's name, a process number and its report to the API process.
+        send: passes a home node's name, and reports by process number, to the API process.
+        on_lease: is given a job whose lease has changed.
     """
 
     def __init__(self) -> None:
-        self.send: Callable[[str, int, CallReport], object] = lambda _home, _pid, _report: None
-        self.payers: Final[dict[int, RemotePayer]] = {}
+        self.send: Callable[[str, list[tuple[int, CallReport]]], object] = lambda _home, _all: None
+        self.on_lease: Callable[[ProcessEntry], None] = lambda _job: None
         self.changed: Final[dict[RemotePayer, None]] = {}
+        self._payers: dict[int, RemotePayer] = {}
+        self._by_job: dict[int, list[RemotePayer]] = {}
+        self._last_reports: dict[int, tuple[str, CallReport, int]] = {}
+        """The reports that return closed payers' leases, with their homes and due times."""
+        self._last_numbers = count(-1, -1)  # A judge or sandbox keeps its process number.
         self._checked_ns = 0
+
+    def add(self, payer: RemotePayer) -> None:
+        self._payers[payer.number] = payer
+        self._by_job.setdefault(payer.job.number, []).append(payer)
+
+    def remove(self, number: int, last: CallReport | None) -> None:
+        """Forgets a process. Its `last` report goes with the next group."""
+        payer = self._payers.pop(number)
+        self.changed.pop(payer, None)
+        self._by_job[payer.job.number].remove(payer)
+        if not self._by_job[payer.job.number]:
+            del self._by_job[payer.job.number]
+        if last is not None:
+            due_ns = _next_group_ns(self._checked_ns)
+            self._last_reports[next(self._last_numbers)] = payer.home, last, due_ns
+
+    def unused_lease(self, job: int) -> Amount | None:
+        """Returns what a job and its sandboxes may still reserve; None if they have no lease."""
+        parts = [part for payer in self._by_job.get(job, ()) if (part := payer.unused_lease)]
+        return sum(parts, NOTHING) if parts else None
 
     def run(self, now_ns: int) -> None:
         """Sends the reports that have changed, and repeats those that are due."""
-        due = list(self.changed)
+        if not (self._payers or self._last_reports):
+            return
+        due, groups = list(self.changed), defaultdict[str, list[tuple[int, CallReport]]](list)
         self.changed.clear()
-        if self.payers and now_ns - self._checked_ns >= RETRY_NS // 2:
-            self._checked_ns, due = now_ns, list(self.payers.values())
+        is_group_due = now_ns >= _next_group_ns(self._checked_ns)
+        if is_group_due or now_ns - self._checked_ns >= RETRY_NS // 2:
+            self._checked_ns, due = now_ns, list(self._payers.values())
+            for number, (home, last, due_ns) in self._last_reports.items():
+                if now_ns >= due_ns:
+                    groups[home].append((number, last))
+                    self._last_reports[number] = home, last, now_ns + LOST_NS
         for payer in due:
-            payer.report_if_due(now_ns)
+            if (report := payer.take_report(now_ns)) is not None:
+                groups[payer.home].append((payer.number, report))
+        for home, group in groups.items():
+            self.send(home, group)
 
     def on_answers(
         self, answers: Iterable[tuple[int, int, CallAnswer | None]], now_ns: int
     ) -> None:
         """Applies answers, each given with its process number and the report's version."""
         for number, version, answer in answers:
-            if (payer := self.payers.get(number)) is not None:
+            if (payer := self._payers.get(number)) is not None:
                 payer.on_answer(version, answer, now_ns)
+            elif (last := self._last_reports.pop(number, None)) and answer is None:
+                self._last_reports[number] = *last[:2], _next_group_ns(now_ns)
 
     def on_api_restart(self) -> None:
         """Repeats the reports that the previous API process may not have delivered."""
-        for payer in self.payers.values():
+        for payer in self._payers.values():
             payer.abandon_report()
 
 
@@ -81,14 +126,20 @@ class RemotePayer:
     ) -> None:
         self._reports, self._entry, self._gateway, self._warn = reports, entry, gateway, warn
         self._energy, self._dollars, self._limits = funds
-        self._approvals = gateway.calls.approvals = Approvals(self.on_change)
+        self._approvals = gateway.calls.approvals = Approvals(self.on_change, self._is_leased)
+        self.number: Final = entry.number
+        self.job: Final = entry.owner or entry
+        self.home: Final = entry.config.home_node
+        self._lease = SpendingLease(gateway.process.clock.monotonic_ns)
+        self._stored_ceiling: Amount | None = None
+        self._has_asked_for_lease = False
         self._version = entry.number << 32  # A VM that outlives the daemon keeps its share.
         job = entry.earlier_usage if entry.judged_exit else None  # Its judge continues its reports.
         self._job_models = job.models if job else ()
         self._job_credits = unpaid_credits(job.models, job.request_credits) if job else 0
         self._version += bool(job) << 31
         self._limits.reserve(total(self._job_models).cost_microusd)
-        self._config = (entry.owner or entry).config
+        self._config = self.job.config
         self._share = self._config.home_share
         if entry.owner is not None:  # A sandbox reports only the calls that it makes from now on.
             self._share += f"/{entry.pid}"
@@ -99,29 +150,65 @@ class RemotePayer:
         self._due_ns: int | None = None
         self._retry_ns = RETRY_NS
         self._unreachable_ns: int | None = None
-        reports.payers[entry.number] = self
+        reports.add(self)
         self.on_change()  # The job's part of a limit must not depend on who calls first.
 
+    @property
+    def _spent(self) -> Amount:
+        cost = sum(bill.cost_microusd for bill in (*self._job_models, *self._entry.models))
+        return Amount(self._job_credits + self._energy.outside_spent, cost)
+
+    @property
+    def _reserved(self) -> Amount:
+        energy = self._energy
+        return Amount(energy.outside_purse - energy.outside_spent, self._dollars.reserved)
+
+    @property
+    def _held(self) -> Amount:
+        return self._reserved + self._approvals.unused
+
+    @property
+    def unused_lease(self) -> Amount | None:
+        ceiling = self._lease.ceiling
+        return ceiling and ceiling.beyond(self._spent + self._reserved)
+
+    def _is_leased(self, call: Amount) -> bool:
+        asked, spent = self._approvals.asked, self._spent
+        held = sum((ask.most for ask in asked.values()), self._held + call)
+        self._lease.on_call(spent, held)
+        return not asked and self._lease.covers(spent + held)
+
     def on_change(self) -> None:
-        """Has a report sent as soon as none is outstanding."""
+        """Has a report sent as soon as none is outstanding, unless the lease covers the change."""
         self._is_changed, self._reports.changed[self] = True, None
 
-    def report_if_due(self, now_ns: int) -> None:
+    def take_report(self, now_ns: int) -> CallReport | None:
+        """Returns the report to send now, if any."""
+        lease, asked = self._lease, self._approvals.asked
+        if self._is_changed and self._sent is None and not asked:
+            self._is_changed = not lease.covers(self._spent + self._held)
         is_due = self._due_ns is not None and now_ns >= self._due_ns
-        if is_due or (self._is_changed and self._sent is None):
-            self._sent, self._is_changed, self._due_ns = self._report(), False, now_ns + LOST_NS
-            self._reports.send(self._entry.config.home_node, self._entry.number, self._sent)
+        if not (is_due or (self._is_changed and self._sent is None)):
+            return None
+        if asked:
+            lease.ceiling = None  # The call must not wait for its own job's lease.
+        own = self._energy.rooms().limit, self._dollars.own_room
+        is_busy = bool(asked or self._gateway.calls.in_flight)
+        wanted = lease.request(self._spent, self._held, own, is_busy=is_busy)
+        self._has_asked_for_lease |= wanted is not None
+        self._sent, self._is_changed, self._due_ns = self._report(wanted), False, now_ns + LOST_NS
+        return self._sent
 
     def abandon_report(self) -> None:
         if self._sent is not None:
             self._due_ns = 0
 
-    def _report(self) -> CallReport:
+    def _report(self, wanted: Amount | None) -> CallReport:
         self._version += 1
         config, energy = self._config, self._energy
         bill = total((*self._job_models, *self._entry.models))
         credits = self._job_credits + energy.outside_spent
-        held = Amount(energy.outside_purse - energy.outside_spent, self._dollars.reserved)
+        unused = self._approvals.unused
         asks = tuple(self._approvals.asked.values())
         return CallReport(
             share=self._share,
@@ -129,11 +216,12 @@ class RemotePayer:
             batch=config.cluster_batch,
             job=config.name,
             used=CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, credits),
-            held=held + self._approvals.unused,
+            held=self._held + (self.unused_lease or NOTHING).beyond(unused),
             in_flight=len(self._gateway.calls.in_flight) + len(self._approvals.answers),
             own_credits=energy.own_credits if asks else 0,
             asks=asks,
             discarded_microusd=bill.discarded_microusd,
+            lease=wanted,
         )
 
     def on_answer(self, version: int, answer: CallAnswer | None, now_ns: int) -> None:
@@ -151,16 +239,25 @@ class RemotePayer:
             return
         ceiling = answer.ceiling_credits
         self._energy.set_ceiling(ceiling and max(0, ceiling - self._job_credits))
-        self._limits.limits = answer.limits
+        self._limits.limits, self.job.remote_total_microusd = answer.limits, answer.total_microusd
         if answer.warning:
             self._warn(answer.warning)
+        if self._lease.ceiling is not None:
+            self.on_change()  # A lease that the payer has recalled goes back at once.
+        self._lease.renew(answer.lease and sent.used.amount + answer.lease)
         self._gateway.serve()
+        self._store_lease()
         approved = {number for number, amount in answer.amounts.items() if amount is not None}
         if self._is_changed or not approved <= self._gateway.calls.in_flight.keys():
             self.on_change()
         if not self._approvals.asked:
-            is_idle = sent.held == NOTHING and not (sent.in_flight or approved)
-            self._due_ns = None if is_idle else now_ns + KEEPALIVE_NS
+            is_idle = sent.held == NOTHING and not (sent.in_flight or approved or answer.lease)
+            self._due_ns = None if is_idle else _next_group_ns(now_ns)
+
+    def _store_lease(self) -> None:
+        if self._lease.ceiling != self._stored_ceiling:
+            self._stored_ceiling = self._lease.ceiling
+            self._reports.on_lease(self.job)
 
     def _explain_outage(self, now_ns: int, *, is_unreachable: bool) -> None:
         """Keeps a warning in the job's status while its calls wait for an unreachable payer."""
@@ -177,7 +274,9 @@ class RemotePayer:
             warnings.append(text)
 
     def close(self) -> None:
-        """Stops reporting. The attempt's bill has the rest."""
+        """Returns the lease, without waiting. The attempt's bill has the rest."""
         self._explain_outage(0, is_unreachable=False)
-        del self._reports.payers[self._entry.number]
-        self._reports.changed.pop(self, None)
+        self._lease.ceiling = None
+        self._reports.remove(self.number, self._report(None) if self._has_asked_for_lease else None)
+        if self.job is not self._entry:
+            self._store_lease()

@@ -534,6 +534,9 @@ class CallAdmission:
         may_wait = request.mode != "immediate" or request.id in approvals.vetted
         enough = self.trials.amount(request) if trial is None else None  # The payer may choose it.
         approvals.trials[request.id] = trial or (enough and Trial(enough, []))
+        if approvals.is_leased(most):
+            approvals.answers[request.id] = most
+            return self._approved(request, trial, now_ns)
         approvals.ask(ask_for(request, most, enough, may_wait=may_wait), now_ns)
         return _Wait(is_remote=True)
 

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 class Approvals:
     """One job's requests to its payer, by ID. `on_change` has them sent.
 
+    `is_leased` is told of each call's amount, and returns whether this node may approve it.
+
     Attributes:
         asked: the requests that have no answer.
         answers: the answers that have not been used.
@@ -34,8 +36,9 @@ class Approvals:
         trials: the trial that each request is if the payer approves that amount.
     """
 
-    def __init__(self, on_change: Callable[[], None]) -> None:
+    def __init__(self, on_change: Callable[[], None], is_leased: Callable[[Amount], bool]) -> None:
         self.on_change: Final = on_change
+        self.is_leased: Final = is_leased
         self.asked: Final[dict[int, CallAsk]] = {}
         self.answers: Final[dict[int, Amount | None]] = {}
         self.vetted: Final[set[int]] = set()
