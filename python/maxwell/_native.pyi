@@ -10,6 +10,7 @@ Tensors are little-endian int16, batch first, row-major.
 """
 
 import builtins
+from collections.abc import Callable
 from os import PathLike
 from typing import Final, final
 
@@ -672,3 +673,35 @@ class EventTemplate:
 
         The third value is those events with the `forwarded` literals.
         """
+
+@final
+class TextRelay:
+    """Sends the events that match a template to a client, in HTTP's chunked coding.
+
+    Args:
+        send: the method of the client's non-blocking socket.
+        digest: gets the forwarded events, many at a time, as one event with all of their text.
+        is_chunked: whether the provider's data is in that coding too.
+    """
+
+    def __new__(
+        cls,
+        template: EventTemplate,
+        send: Callable[[bytes], int],
+        digest: Callable[[bytes], None],
+        is_chunked: bool,
+    ) -> TextRelay: ...
+    @property
+    def text_bytes(self) -> int: ...
+    @property
+    def unsent(self) -> bytes | None:
+        """The bytes that the client's socket did not take."""
+
+    def forward(self, data: bytes) -> int | None:
+        """Takes all of `data` or none. Returns the bytes taken if the relay must end, else None."""
+
+    def flush(self) -> None:
+        """Passes the remaining events to `digest`."""
+
+    def silent_s(self) -> float:
+        """Returns the time since the latest event, or since the relay was created."""

@@ -14,6 +14,7 @@ import pytest
 from multidict import CIMultiDict
 from yarl import URL
 
+from maxwell._native import EventTemplate, TextRelay
 from maxwell.gateway.shared.environment import variables
 from maxwell.gateway.worker.http_client import connection, pacing
 from maxwell.gateway.worker.http_client.dial import Dialer
@@ -318,24 +319,81 @@ def test_unread_stream_is_not_buffered_without_limit(rig):
             assert sum([len(chunk) async for chunk in response.chunks()]) == 400 * 0x10000
 
 
+class FlakyClient:
+    """A shortcut to a client whose socket is often full."""
+
+    def __init__(self, rng):
+        self.rng, self.written, self.digested, self.text_bytes = rng, b"", [], 0
+        self.is_between_events = True
+
+    def send(self, data):
+        size = self.rng.choice([0, 3, *[len(data)] * 8])
+        if not size:
+            raise BlockingIOError
+        self.written += data[:size]
+        return size
+
+    def open(self, *, is_chunked):
+        template = EventTemplate([b'"', b'"\n\n'], [b'"', b'"\n\n'], "t")
+        relay = TextRelay(template, self.send, self.digested.append, is_chunked)
+        return relay if self.is_between_events else None
+
+    def close(self, relay):
+        relay.flush()
+        self.written += relay.unsent or b""
+        self.text_bytes += relay.text_bytes
+
+
+def framed(data, form=b"%x\r\n%b\r\n"):
+    return form % (len(data), data)
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("is_chunked", [True, False])
+def test_relay_keeps_a_stream_whole_wherever_it_is_cut(rig, scheme, is_chunked):
+    rng, forms = random.Random(0), [b"%x\r\n%b\r\n", b"0%X\r\n%b\r\n", b"%x;a\r\n%b\r\n"]
+    events = [b'"%09d"\n\n' % n if n % 7 else framed(b'""\n\n') + b"\n\n" for n in range(600)]
+    client = FlakyClient(rng)
+
+    async def handle(reader, writer):
+        await reader.readuntil(b"{}")
+        writer.write(CHUNKED if is_chunked else b"HTTP/1.1 200 OK\r\n\r\n")
+        rest = b""
+        for event in events:
+            data = rest + (framed(event, rng.choice(forms)) if is_chunked else event)
+            cut = rng.randrange(3 * len(data))
+            writer.write(data[:cut])
+            rest = data[cut:]
+            for _ in range(rng.randrange(6)):
+                await asyncio.sleep(0)
+        writer.write(rest + b"0\r\n\r\n" * is_chunked)
+        writer.close()
+        await writer.wait_closed()
+
+    @rig
+    async def _(r):
+        yielded = b""
+        with closing(await r.send(await r.listen(handle, scheme))) as response:
+            response.pace()
+            async for chunk in response.chunks(client):
+                yielded += chunk
+                client.written += framed(chunk)
+                client.digested.append(chunk)
+                client.is_between_events = chunk.endswith(b"\n\n")
+        received = await r.fetch(await r.provider([CHUNKED, client.written, framed(b"")]))
+        assert received == b"".join(events)
+        digested = b"".join(client.digested)
+        assert digested.translate(None, b'"\n') == received.translate(None, b'"\n')
+        assert client.text_bytes == sum(9 for event in events if event not in yielded) > 0
+
+
 def test_many_paced_streams_keep_their_order(rig):
     pieces = [b"2\r\n%02d\r\n" % number for number in range(100)]
 
     async def read(r, url):
-        received = []
-
-        def shortcut(data):
-            if b"7" in data:
-                return data
-            received.append(data)
-            return b""
-
         with closing(await r.send(url)) as response:
             response.pace()
-            async for chunk in response.chunks(shortcut):
-                await asyncio.sleep(0)
-                received.append(chunk)
-        return b"".join(received)
+            return b"".join([chunk async for chunk in response.chunks()])
 
     @rig
     async def _(r):

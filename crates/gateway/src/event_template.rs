@@ -60,6 +60,34 @@ impl EventTemplate {
         }
     }
 
+    /// Adds a run of matching events to `gaps`: texts are appended, and other gaps replaced.
+    pub fn collect(&self, mut run: &[u8], gaps: &mut Vec<Vec<u8>>) -> Option<()> {
+        gaps.resize(self.rest.len(), Vec::new());
+        while !run.is_empty() {
+            run = run.get(self.first.received.len()..)?;
+            for ((gap, literal), collected) in self.rest.iter().zip(&mut *gaps) {
+                let (content, after) = run.split_at(gap.length(run)?);
+                if !matches!(gap, Gap::Text) {
+                    collected.clear();
+                }
+                collected.extend_from_slice(content);
+                run = after.get(literal.received.len()..)?;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the forwarded event that has the given gaps.
+    #[must_use]
+    pub fn fill(&self, gaps: &[Vec<u8>]) -> Vec<u8> {
+        let mut event = self.first.forwarded.clone();
+        for ((_, literal), content) in self.rest.iter().zip(gaps) {
+            event.extend_from_slice(content);
+            event.extend_from_slice(&literal.forwarded);
+        }
+        event
+    }
+
     /// Returns the length of the first event and of its text.
     fn match_event(&self, data: &[u8], forwarded: &mut Vec<u8>) -> Option<(usize, usize)> {
         let mut rest = self.first.consume(data, forwarded)?;

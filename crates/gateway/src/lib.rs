@@ -4,4 +4,5 @@
 
 pub mod event_template;
 pub mod history;
+pub mod http_chunks;
 mod json_string;

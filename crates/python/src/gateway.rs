@@ -1,7 +1,9 @@
 //! Bindings for the model gateway's scanners.
 
+use std::time::Instant;
+
 use maxwell_gateway::event_template::{self, Gap, Literal};
-use maxwell_gateway::history;
+use maxwell_gateway::{history, http_chunks};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -59,5 +61,82 @@ impl EventTemplate {
     fn match_run<'py>(&self, py: Python<'py>, data: &[u8]) -> (usize, usize, Bound<'py, PyBytes>) {
         let run = self.0.match_run(data);
         (run.received_bytes, run.text_bytes, PyBytes::new(py, &run.forwarded))
+    }
+}
+
+/// Sends the events that match a template to a client, without running Python code for each.
+#[pyclass(module = "maxwell._native")]
+pub(crate) struct TextRelay {
+    template: Py<EventTemplate>,
+    send: Py<PyAny>,
+    digest: Py<PyAny>,
+    is_chunked: bool,
+    undigested: Vec<Vec<u8>>,
+    heard_at: Instant,
+    #[pyo3(get)]
+    text_bytes: usize,
+    #[pyo3(get)]
+    unsent: Option<Py<PyBytes>>,
+}
+
+const UNDIGESTED_BYTES_MAX: usize = 4_096;
+
+#[pymethods]
+impl TextRelay {
+    #[new]
+    fn new(
+        template: Py<EventTemplate>,
+        send: Py<PyAny>,
+        digest: Py<PyAny>,
+        is_chunked: bool,
+    ) -> Self {
+        let (undigested, heard_at) = (Vec::new(), Instant::now());
+        Self {
+            template,
+            send,
+            digest,
+            is_chunked,
+            undigested,
+            heard_at,
+            text_bytes: 0,
+            unsent: None,
+        }
+    }
+
+    fn forward(&mut self, py: Python<'_>, data: &[u8]) -> PyResult<Option<usize>> {
+        let content = if self.is_chunked { http_chunks::decode(data) } else { Some(data.to_vec()) };
+        let Some(content) = content else { return Ok(Some(0)) };
+        let run = self.template.get().0.match_run(&content);
+        if run.received_bytes < content.len() || run.forwarded.is_empty() {
+            return Ok(Some(0));
+        }
+        self.heard_at = Instant::now();
+        self.text_bytes += run.text_bytes;
+        self.template.get().0.collect(&content, &mut self.undigested);
+        let chunk = http_chunks::encode(&run.forwarded);
+        // The caller meets any error again when it writes `unsent`.
+        let sent = self.send.call1(py, (PyBytes::new(py, &chunk),));
+        let sent_bytes = sent.map_or(Ok(0), |count| count.extract::<usize>(py))?;
+        if sent_bytes < chunk.len() {
+            self.unsent = Some(PyBytes::new(py, &chunk[sent_bytes..]).unbind());
+            return Ok(Some(data.len()));
+        }
+        if self.undigested.iter().any(|gap| gap.len() > UNDIGESTED_BYTES_MAX) {
+            self.flush(py)?;
+        }
+        Ok(None)
+    }
+
+    fn flush(&mut self, py: Python<'_>) -> PyResult<()> {
+        if self.undigested.is_empty() {
+            return Ok(());
+        }
+        let event = PyBytes::new(py, &self.template.get().0.fill(&self.undigested));
+        self.undigested.clear();
+        self.digest.call1(py, (event,)).map(drop)
+    }
+
+    fn silent_s(&self) -> f64 {
+        self.heard_at.elapsed().as_secs_f64()
     }
 }

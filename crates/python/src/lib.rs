@@ -33,6 +33,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<auction::Auction>()?;
     module.add_class::<grants::Biscuit>()?;
     module.add_class::<gateway::EventTemplate>()?;
+    module.add_class::<gateway::TextRelay>()?;
     module.add_function(wrap_pyfunction!(gateway::outline_history, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;

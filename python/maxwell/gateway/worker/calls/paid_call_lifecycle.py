@@ -22,6 +22,7 @@ from maxwell.gateway.worker.calls.call_demand import DemandEstimate
 from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
 from maxwell.gateway.worker.calls.parameter_fallback import OutgoingBody, can_repeat
 from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
+from maxwell.gateway.worker.calls.text_shortcut import TextShortcut
 from maxwell.gateway.worker.calls.waiting_client import WaitingClient
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.loops.replies import Reply
@@ -389,24 +390,12 @@ class Call:
     async def _relay_events(
         self, reply: Response, client: ClientStream, reader: StreamReader
     ) -> None:
-        write_last, send, connection = (
-            reply.stream_poller.write_last,
-            client.send,
-            client.connection,
-        )
-
-        def relay_text(data: bytes) -> bytes:
-            if self._client is None or not connection.is_writable:
-                return data
-            forwarded, rest = reader.feed_text(data)
-            write_last(send, forwarded)
-            return rest
-
         # A refusal may follow the preamble, and only its end shows that a trial is whole.
         is_trial, output = self._body.is_trial, self._estimate.output
         if not (is_trial or self._wait.may_wait):
             await self._begin_stream(client)
-        async for chunk in reply.chunks(relay_text):
+        shortcut = TextShortcut(reader, output, client, lambda: self._client is not None)
+        async for chunk in reply.chunks(shortcut):
             forwarded, state = await reader.feed(chunk), reader.state
             if state.error_text and not self._record.error:
                 self._on_error_event(reply, state, is_relayed=self._client is not None)

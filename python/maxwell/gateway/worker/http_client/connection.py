@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 from maxwell.gateway.worker.http_client.pacing import StreamPoller
 
 if TYPE_CHECKING:
+    from maxwell._native import TextRelay
     from maxwell.gateway.worker.http_client.tls import TlsSession
 
 _UNACKNOWLEDGED_MS_MAX: Final = 20_000
 _RESET_DELAY_S: Final = 0.05
 """How long a reset may trail the end of TLS."""
 _READ_BYTES: Final = 1 << 16
+_READ_BUFFER: Final = memoryview(bytearray(_READ_BYTES))
 _WRITE_BYTES: Final = 1 << 19
 """The most that is encrypted at once, so that a large body does not block the event loop."""
 
@@ -52,6 +54,8 @@ class ProviderConnection:
         self._has_ended = False
         self._error: OSError | None = None
         self.receiver: Receiver | None = None
+        self.relay: TextRelay | None = None
+        """Takes the data instead of the receiver, until it declines some."""
         self.read_with(self._loop)
 
     @property
@@ -87,7 +91,7 @@ class ProviderConnection:
 
     def close(self) -> None:
         """Closes the socket without calling the receiver. Idempotent."""
-        self.receiver = None
+        self.receiver = self.relay = None
         self.read_with(None)
         self._watch_writable(False)
         self._socket.close()
@@ -136,7 +140,7 @@ class ProviderConnection:
     def receive(self) -> None:
         """Takes what the socket has."""
         try:
-            self._received = self._socket.recv(_READ_BYTES)
+            self._received = _READ_BUFFER[: self._socket.recv_into(_READ_BUFFER)].tobytes()
             self._has_ended = not self._received
         except BlockingIOError:
             pass
@@ -154,8 +158,11 @@ class ProviderConnection:
         """Passes the data, and any end of the connection, to the receiver."""
         data, self._received = self._received, b""
         if data and self.receiver is not None:
-            self.receiver.on_data(data)
-            self._is_answered = True
+            taken_bytes = 0 if self.relay is None else self.relay.forward(data)
+            if taken_bytes is not None:
+                self.relay = None
+                self.receiver.on_data(data[taken_bytes:])
+                self._is_answered = True
         if not self._has_ended or self.receiver is None:
             return
         if self._is_reused and not self._is_answered and self._has_tls_closed():

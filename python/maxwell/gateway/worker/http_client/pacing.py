@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import select
-from typing import TYPE_CHECKING, Final, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Final, Protocol
 
 _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
@@ -37,7 +34,6 @@ class StreamPoller:
         self._loop = asyncio.get_running_loop()
         self._epoll = select.epoll()
         self._sockets: dict[int, PacedSocket] = {}
-        self._writes: list[tuple[Callable[[bytes], None], bytes]] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._loop.add_reader(self._epoll, self._run_round)
 
@@ -50,13 +46,6 @@ class StreamPoller:
         """Undoes `add`."""
         self._epoll.unregister(descriptor)
         del self._sockets[descriptor]
-
-    def write_last(self, write: Callable[[bytes], None], data: bytes) -> None:
-        """Calls `write` as the last step of the current round, or at once if there is none."""
-        if self._writes is None:
-            write(data)
-        else:
-            self._writes.append((write, data))
 
     def close(self) -> None:
         """Stops reading. Remove the sockets first."""
@@ -73,15 +62,11 @@ class StreamPoller:
             socket.receive()
         for socket in ready:
             socket.decrypt()
-        writes = self._writes = []
         for socket in ready:
             try:
                 socket.deliver()
             except Exception as error:  # A bug must not cost the other streams their data.
                 loop.call_exception_handler({"message": "a stream failed", "exception": error})
-        self._writes = None
-        for write, data in writes:
-            write(data)
         if ready and len(sockets) >= _STREAMS_MIN:
             if self._timer is None:
                 loop.remove_reader(self._epoll)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 from multidict import CIMultiDict
@@ -17,6 +17,7 @@ from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
+    from maxwell._native import TextRelay
     from maxwell.gateway.worker.http_client.connection import ProviderConnection
     from maxwell.gateway.worker.http_client.pacing import StreamPoller
 
@@ -29,6 +30,13 @@ _CONTROLS_TO_SPACES: Final = bytes.maketrans(bytes([*range(32), 127]), b" " * 33
 """The job's HTTP client may reject a header that has a control character."""
 
 
+class Shortcut(Protocol):
+    """Forwards parts of a body while its reader waits; see `TextShortcut`."""
+
+    def open(self, *, is_chunked: bool) -> TextRelay | None: ...
+    def close(self, relay: TextRelay, /) -> None: ...
+
+
 class Response:
     """The response to one request. Close it when done.
 
@@ -37,7 +45,7 @@ class Response:
         release: takes the connection back with the `Keep-Alive` header, if it can be reused.
 
     Attributes:
-        received_bytes: the size of the body so far.
+        received_bytes: the size of the body so far, except what took a shortcut.
         is_complete: whether the whole body has arrived.
     """
 
@@ -54,7 +62,7 @@ class Response:
         self._timeout_s = timeout_s
         self._timer: asyncio.TimerHandle | None = None
         self._heard_at = time.monotonic()
-        self.stream_poller: Final = poller
+        self._stream_poller = poller
         self._poller: asyncio.AbstractEventLoop | StreamPoller = self._loop
         self._release = release
         self._message = _Message(is_head=is_head)
@@ -63,7 +71,8 @@ class Response:
         self._buffered_bytes = 0
         self._decoder: BodyDecoder | None = None
         self._waiter: asyncio.Future[None] | None = None
-        self._shortcut: Callable[[bytes], bytes] | None = None
+        self._relay: TextRelay | None = None
+        self._is_between_chunks = False
         self._error: Exception | None = None
         self.headers = self._message.headers
         self.received_bytes = 0
@@ -118,14 +127,12 @@ class Response:
             except Refusal as error:
                 raise MalformedHead("the response has an unsupported Content-Encoding") from error
 
-    async def chunks(
-        self, shortcut: Callable[[bytes], bytes] | None = None
-    ) -> AsyncIterator[bytes]:
+    async def chunks(self, shortcut: Shortcut | None = None) -> AsyncIterator[bytes]:
         """Yields the body as it arrives, and raises the errors of `read_head`.
 
         Args:
-            shortcut: gets the data that arrives while this waits, straight from the socket's
-                callback. Only what it returns is yielded.
+            shortcut: is offered the data that arrives while this waits, straight from the socket's
+                callback. What it takes is not yielded.
         """
         decoder = self._decoder
         try:
@@ -143,7 +150,7 @@ class Response:
 
     def pace(self) -> None:
         """Lets the rest of the body wait for the next round of the `StreamPoller`."""
-        self._poller = self.stream_poller
+        self._poller = self._stream_poller
         self._resume()
 
     def close(self) -> None:
@@ -168,8 +175,11 @@ class Response:
             if not message.status and self._head_bytes > _HEAD_BYTES_MAX:
                 self._fail(MalformedHead("the response's headers are too long"))
         self.received_bytes += len(body)
-        if self._shortcut is not None:
-            body = self._shortcut(body)
+        # Only the end of a chunk puts exactly one line break after a line of the body.
+        tail = body[-8:]
+        self._is_between_chunks = (
+            tail.endswith(b"\n") and not tail.isspace() and data.endswith(tail + b"\r\n")
+        )
         if body:
             self._buffered.append(body)
             self._buffered_bytes += len(body)
@@ -177,7 +187,7 @@ class Response:
                 self._connection.read_with(None)
         if message.is_complete:
             self._finish()
-        elif body or is_in_head:
+        elif body or is_in_head or self._relay is not None:
             self._wake()
 
     def on_end(self, error: OSError | None, *, is_delivered: bool) -> None:
@@ -211,17 +221,22 @@ class Response:
         self._message.close()
         self._wake()
 
-    async def _wait(self, shortcut: Callable[[bytes], bytes] | None = None) -> None:
+    async def _wait(self, shortcut: Shortcut | None = None) -> None:
         if self._error is not None:
             raise self._error
-        self._waiter, self._shortcut = self._loop.create_future(), shortcut
+        self._waiter, connection = self._loop.create_future(), self._connection
+        if shortcut and connection and (self._is_between_chunks or not self.is_framed):
+            self._relay = connection.relay = shortcut.open(is_chunked=self._is_between_chunks)
         try:
             await self._waiter
         finally:
-            self._waiter = self._shortcut = None
+            relay, self._relay, self._waiter = self._relay, None, None
+            if shortcut and relay:
+                if self._connection is not None:  # Otherwise another call may have it by now.
+                    self._connection.relay = None
+                shortcut.close(relay)
 
     def _wake(self) -> None:
-        self._shortcut = None  # Later data must not overtake what is buffered.
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
@@ -238,7 +253,10 @@ class Response:
 
     def _check_silence(self) -> None:
         # A provider is not silent while the gateway has yet to read what it has sent.
-        left_s = self._timeout_s - (0 if self._buffered else time.monotonic() - self._heard_at)
+        silent_s = 0 if self._buffered else time.monotonic() - self._heard_at
+        left_s = self._timeout_s - min(
+            silent_s, self._relay.silent_s() if self._relay else silent_s
+        )
         if left_s > 0:
             self._timer = self._loop.call_later(left_s, self._check_silence)
         else:
@@ -260,7 +278,7 @@ class _Message:
             lenient_spaces_after_chunk_size=True,
         )
         self.status = 0
-        self.headers = CIMultiDict[str]()
+        self.headers: CIMultiDict[str] = CIMultiDict()
         self.is_complete = self.is_reusable = False
 
     def feed(self, data: bytes) -> bytes:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import ssl
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _RECORD_BYTES: Final = 1 << 14
 _SMALL_RECORD_BYTES: Final = 1 << 12
 _SMALL_RECORDS_MAX: Final = 32
 """OpenSSL's buffer keeps the size of the largest record, so a usual request gets small ones."""
+_RECORD: Final = bytearray(_RECORD_BYTES)
+"""Shared by all sessions, because allocating it costs more than decrypting a short record."""
 
 
 class TlsSession:
@@ -20,11 +25,20 @@ class TlsSession:
         error: the alert or the corrupt record that ended it.
     """
 
-    __slots__ = ("_incoming", "_outgoing", "_tls", "error", "is_closed", "needs_attention")
+    __slots__ = (
+        "_incoming",
+        "_outgoing",
+        "_read_into",
+        "_tls",
+        "error",
+        "is_closed",
+        "needs_attention",
+    )
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        self._read_into = cast("Callable[[int, bytearray], int]", self._tls.read)
         self.needs_attention = self.is_closed = False
         self.error: ssl.SSLError | None = None
 
@@ -59,10 +73,10 @@ class TlsSession:
         content = b""
         try:
             while incoming.pending:
-                if not (piece := self._tls.read(_RECORD_BYTES)):
+                if not (size := self._read_into(_RECORD_BYTES, _RECORD)):
                     self.needs_attention = self.is_closed = True
                     break
-                content += piece
+                content += _RECORD[:size]
         except ssl.SSLWantReadError:
             self.needs_attention = self._outgoing.pending > 0
         except ssl.SSLError as error:

@@ -85,16 +85,25 @@ class StreamReader:
         """The usage and the outcome so far."""
         return self._tracker.state
 
-    def feed_text(self, chunk: bytes) -> tuple[bytes, bytes]:
+    @property
+    def template(self) -> EventTemplate | None:
+        """The form of the events that need no decoding, if they come next."""
+        return None if self._is_within_event else self._template
+
+    def add_undecoded(self, events: bytes) -> None:
+        """Takes in forwarded events that matched the template."""
+        self._undecoded += events
+        if len(self._undecoded) > _UNDECODED_BYTES_MAX:
+            self._digest_undecoded()
+
+    def _feed_text(self, chunk: bytes) -> tuple[bytes, bytes]:
         """Returns the bytes to forward for the events that need no decoding, and the rest."""
-        if self._template is None or self._is_within_event:
+        if (template := self.template) is None:
             return b"", chunk
-        size_bytes, text_bytes, forwarded = self._template.match_run(chunk)
+        size_bytes, text_bytes, forwarded = template.match_run(chunk)
         if size_bytes:
             self._output.add_similar(text_bytes)
-            self._undecoded += forwarded
-            if len(self._undecoded) > _UNDECODED_BYTES_MAX:
-                self._digest_undecoded()
+            self.add_undecoded(forwarded)
         return forwarded, chunk[size_bytes:]
 
     def _digest_undecoded(self) -> None:
@@ -108,7 +117,7 @@ class StreamReader:
         Raises:
             TooLong: an event is too long, or the job has too much data buffered.
         """
-        text, chunk = self.feed_text(chunk)
+        text, chunk = self._feed_text(chunk)
         if not hold_bytes(len(chunk)):
             raise TooLong
         forwarded = [text]
@@ -130,9 +139,7 @@ class StreamReader:
             size_bytes, text_bytes, forwarded = self._template.match_run(event)
             if size_bytes == len(event) > 0:
                 self._output.add_similar(text_bytes)
-                self._undecoded += forwarded
-                if len(self._undecoded) > _UNDECODED_BYTES_MAX:
-                    self._digest_undecoded()
+                self.add_undecoded(forwarded)
                 return forwarded
         self._digest_undecoded()
         self._template, tools = None, tracker.state.reply.tools

@@ -15,6 +15,8 @@ from maxwell.gateway.worker.parsing import aws_event_stream
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell._native import TextRelay
+
 TOKENS_PER_S: Final = 250
 """The assumed maximum speed of a model."""
 _FASTER_PROVIDERS: Final = {GEMINI: 500, "groq": 3_000, "cerebras": 3_000}
@@ -50,6 +52,7 @@ class OutputEstimate:
 
     Attributes:
         blocked_s: how long the gateway has not read the stream, because the client was slow.
+        relay: forwards the stream at present. Its events are added when it ends.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class OutputEstimate:
         self._body_bytes = 0
         self._searches = 0
         self.blocked_s = 0.0
+        self.relay: TextRelay | None = None
 
     @property
     def is_visible(self) -> bool:
@@ -82,7 +86,7 @@ class OutputEstimate:
 
     def silent_s(self) -> float:
         """Returns the time since the request was sent, or since the stream's latest event."""
-        return self._clock() - self._heard_at
+        return self._clock() - self._heard_at if self.relay is None else self.relay.silent_s()
 
     def on_stream(self) -> None:
         """Records that the response is a stream, which shows text as it is generated."""
@@ -112,9 +116,9 @@ class OutputEstimate:
             self._buffered_since = None
         return 0 if is_search else size
 
-    def add_similar(self, text_bytes: int) -> None:
+    def add_similar(self, text_bytes: int, ago_s: float = 0) -> None:
         """Counts the text of events that otherwise equal the latest one passed to `add`."""
-        self._heard_at = self._clock()
+        self._heard_at = self._clock() - ago_s
         self._text_bytes += text_bytes
         if self._buffered_since is not None:
             self._buffered_since = self._heard_at

@@ -42,6 +42,19 @@ class ClientStream:
         if data and self._transport is not None:
             self._transport.write(b"%x\r\n%b\r\n" % (len(data), data) if self._is_chunked else data)
 
+    @property
+    def takes_raw_chunks(self) -> bool:
+        """Whether a chunk may be written straight to the socket, without overtaking any data."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return False
+        return self._is_chunked and not transport.get_write_buffer_size()
+
+    def finish_chunk(self, rest: bytes) -> None:
+        """Sends the part of such a chunk that the socket did not take."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(rest)
+
     async def write(self, data: bytes) -> None:
         """Sends data, unless the client has disconnected."""
         if not data or self._is_aborted:

@@ -71,7 +71,9 @@ class Connection(web.RequestHandler):
         is_writable: whether the client is connected, and keeps up with what is sent.
     """
 
-    def __init__(self, server: web.Server, group: ConnectionGroup, received: bytes = b"") -> None:
+    def __init__(
+        self, server: web.Server, group: ConnectionGroup, client: socket.socket, received: bytes
+    ) -> None:
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -80,6 +82,7 @@ class Connection(web.RequestHandler):
             auto_decompress=False,  # `read_request` does it, and reports errors as providers do.
         )
         self.group = group
+        self.socket: Final = client
         self.lost = asyncio.Event()
         self.is_writable = True
         self._stream: asyncio.Transport | None = None
@@ -227,7 +230,7 @@ class ConnectionGroup:
         if (server := server or self.server) is None:
             client.close()
             return
-        connection = Connection(server, self, received)
+        connection = Connection(server, self, client, received)
         self._add(connection)
         task = asyncio.create_task(_open(connection, client))
         self._opening[task] = None
