@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-import pytest
+import random
+from datetime import UTC, datetime
 
+import pytest
+from genai_prices import Usage
+from genai_prices.data_snapshot import get_snapshot
+
+from maxwell.gateway.worker.pricing import published_rates
+from maxwell.gateway.worker.pricing.prices import Prices
 from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
 from support.provider.request import Stream, data_event
 
@@ -27,6 +34,42 @@ LONG_WRITES = {
         "cache_write_tokens_details": {"ttl_30m_tokens": 100, "ttl_12h_tokens": 200},
     }
 }
+
+
+def test_every_published_model_costs_what_the_library_says():
+    rng, at = random.Random(0), datetime(2026, 12, 1, tzinfo=UTC)
+    for model in (model for seller in get_snapshot().providers for model in seller.models * 2):
+        counts = {"input_tokens": rng.choice([900, 200_000, 200_001, 900_000]), "web_searches": 0}
+        rare = ["cache_write_5m", "cache_write_1h", "output_reasoning", "input_audio"]
+        for kind in ("cache_read", "cache_write", "output", rng.choice(rare)):
+            counts[f"{kind}_tokens"] = rng.choice([0, 7, 501])
+        try:
+            usd = model.get_prices(at, {}).calc_price(Usage(**counts))["total_price"]
+        except ValueError:
+            with pytest.raises(ValueError, match="usage"):
+                Prices(model, "").cost_microusd(counts, {}, at)
+        else:
+            assert Prices(model, "").cost_microusd(counts, {}, at) == usd * 10**6, model.id
+
+
+@pytest.mark.parametrize(
+    "api", [("openai", "chat"), ("openai", "responses"), ("anthropic", "default")]
+)
+def test_usage_is_read_as_the_library_reads_it(api, monkeypatch):
+    rng, values = random.Random(0), [None, -1, 1.5, True, "1", [], {}, 10**30, *range(60)]
+
+    def varied(value):
+        if isinstance(value, dict) and rng.randrange(20):
+            return {key: varied(one) for key, one in value.items() if rng.randrange(9)}
+        return rng.choice(values)
+
+    usage = TOKENS | CHAT_TOKENS | WRITES | LONG_WRITES | {"cache_read_input_tokens": 1}
+    usage["prompt_tokens_details"] = {"cached_tokens": 1, "audio_tokens": 1}
+    responses = [{"usage": varied(usage)} for _ in range(300)]
+    found = [published_rates.read_usage(*api, one) for one in responses]
+    monkeypatch.setattr(published_rates, "_usage_paths", lambda *_: [])
+    assert found == [published_rates.read_usage(*api, one) for one in responses]
+    assert any(found)
 
 
 @STREAMS

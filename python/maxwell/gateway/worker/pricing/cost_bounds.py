@@ -63,6 +63,7 @@ class CostBound:
         self._search = search = request.search
         self._requested_tokens = request.output_tokens
         self._passes: list[_Pass] = []
+        self._amounts: dict[tuple[int, int | None], Amount] = {}
         requested = request.output_tokens if has_limit else 0
         if requested is None:
             requested = terms_of(request.model).output_max or DEFAULT_OUTPUT_MAX
@@ -99,6 +100,8 @@ class CostBound:
         `searches` is the number of web searches seen, if it is known. `output_tokens` then
         covers all rounds of the call.
         """
+        if (known := self._amounts.get((output_tokens, searches))) is not None:
+            return known
         energy_uj, cost = 0, Decimal(0)
         for entry in self._passes:
             output_count = (
@@ -118,7 +121,8 @@ class CostBound:
                 input_cost += uses * self._choices * entry.search_microusd
             energy_uj += entry.terms.energy_uj(input_count, output_count, self._choices)
             cost += input_cost + output_count * entry.token_microusd
-        return Amount(energy_uj, ceil(cost))
+        amount = self._amounts[output_tokens, searches] = Amount(energy_uj, ceil(cost))
+        return amount
 
     def allowance(self, output_tokens: int) -> Amount:
         """Returns the cost of output that each completion may have beyond its limit."""

@@ -35,6 +35,22 @@ _ZERO_COUNTS: Final = dict.fromkeys(
     ("cache_read_tokens", "cache_write_tokens", "web_searches", "storage_searches"), 0
 )
 """Explicit zero counts, which avoid slow inference of missing counts in `genai-prices`."""
+_TEXT_COUNTS: Final = frozenset(
+    f"{kind}_tokens"
+    for kind in (
+        "input",
+        "cache_read",
+        "cache_write",
+        "cache_write_5m",
+        "output",
+        "output_reasoning",
+    )
+)
+_TEXT_RATES: Final = frozenset(
+    {f"{kind}_mtok" for kind in ("input", "cache_read", "cache_write", "cache_write_1h", "output")}
+    | {"web_searches_kcount", "storage_searches_kcount"}
+)
+"""With no other counts and rates than these, a cost is the sum of four products."""
 
 
 class _Resolved(NamedTuple):
@@ -100,7 +116,8 @@ class Prices:
         long_writes = counts.pop("cache_write_12h_tokens", 0)
         if long_writes > counts["cache_write_tokens"]:
             raise ValueError("more 12-hour cache writes than cache writes")
-        cost = listed.calc_price(Usage(**counts))["total_price"] * _MILLION
+        if (cost := _text_cost_microusd(listed, counts)) is None:
+            cost = listed.calc_price(Usage(**counts))["total_price"] * _MILLION
         if long_writes:
             long, short = (
                 self._rate(listed, kind, counts["input_tokens"])
@@ -161,17 +178,18 @@ class Prices:
             at: the time of the request.
         """
         listed, _, factor, location_factor = self._resolve(context, at)
-        read, written = (
-            max(self._rate(listed, kind, input_tokens) for kind in names)
-            for names in ((*kinds[0], "cache_read_mtok"), kinds[1])
-        )
+        read = written = Decimal(0)
+        for kind in (*kinds[0], "cache_read_mtok"):
+            read = max(read, self._rate(listed, kind, input_tokens))
+        for kind in kinds[1]:
+            written = max(written, self._rate(listed, kind, input_tokens))
         fee = self._rate(listed, "requests_kcount", input_tokens) * 1_000
         factor *= location_factor
         return (read * input_tokens + fee) * factor, written * factor
 
     def _resolve(self, context: Mapping[str, str], at: datetime) -> _Resolved:
         """Returns the prices that apply. Finding them is slow, and they change by the minute."""
-        key = (at.replace(second=0, microsecond=0), *context.items())
+        key = (at.timestamp() // 60, *context.items())
         if (resolved := self._resolved.get(key)) is not None:
             return resolved
         tiers = ((setting, context.get(setting, "")) for setting in TIER_SETTINGS)
@@ -207,6 +225,29 @@ class Prices:
         if isinstance(rate, TieredPrices):
             return max([rate.base, *(t.price for t in rate.tiers if input_tokens > t.start)])
         return rate or Decimal(0)
+
+
+def _text_cost_microusd(listed: ModelPrice, counts: Mapping[str, int]) -> Decimal | None:
+    """Prices the usual call much faster than `calc_price`. Returns None for any other call."""
+    rates = cast("dict[str, Decimal | TieredPrices | None]", vars(listed))
+    if not (rates.keys() <= _TEXT_RATES and _TEXT_COUNTS.issuperset(filter(counts.get, counts))):
+        return None
+    total, output = counts.get("input_tokens", -1), counts.get("output_tokens", -1)
+    read, written = counts["cache_read_tokens"], counts["cache_write_tokens"]
+    cost, input_rate = Decimal(0), rates.get("input_mtok")
+    for rate, count in (
+        (input_rate, total - read - written),
+        (rates.get("cache_read_mtok", input_rate), read),
+        (rates.get("cache_write_mtok", input_rate), written),
+        (rates.get("output_mtok"), output),
+    ):
+        if rate is None or count < 0:
+            return None
+        if isinstance(rate, TieredPrices):
+            cost += count * [rate.base, *(t.price for t in rate.tiers if total > t.start)][-1]
+        else:
+            cost += count * rate
+    return cost
 
 
 def prices_from_tariff(name: str, entry: TariffEntry, tiers: Mapping[str, TariffEntry]) -> Prices:

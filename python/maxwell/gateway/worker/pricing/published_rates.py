@@ -17,7 +17,7 @@ from genai_prices.data_snapshot import get_snapshot
 from genai_prices.types import ModelPrice
 
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX
-from maxwell.gateway.worker.parsing.json_values import TOKENS_MAX
+from maxwell.gateway.worker.parsing.json_values import TOKENS_MAX, as_object
 from maxwell.gateway.worker.pricing.energy_estimates import find_energy_rates
 from maxwell.gateway.worker.pricing.prices import Prices
 from maxwell.gateway.worker.pricing.surcharges import SEARCH_MICROUSD, is_govcloud, regional_factor
@@ -126,10 +126,41 @@ def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> di
     `provider`, `flavor` and the result's keys use the names of `genai_prices`.
     """
     try:
-        found = get_snapshot().find_provider(None, provider, None)
-        _, usage = found.extract_usage(response, api_flavor=flavor)
+        if (counts := _read_plain_usage(provider, flavor, response)) is None:
+            found = get_snapshot().find_provider(None, provider, None)
+            _, usage = found.extract_usage(response, api_flavor=flavor)
+            counts = {key: value for key, value in vars(usage).items() if isinstance(value, int)}
     except (ValueError, TypeError, LookupError, ArithmeticError):
         return None
-    counts = {key: value for key, value in vars(usage).items() if isinstance(value, int)}
     sane = all(0 <= value <= TOKENS_MAX for value in counts.values())
     return counts if sane and "input_tokens" in counts else None
+
+
+def _read_plain_usage(provider: str, flavor: str, response: object) -> dict[str, int] | None:
+    """Follows the library's paths much faster than it does. Returns None for anything unusual."""
+    counts: dict[str, int] = {}
+    for path, name, is_required in _usage_paths(provider, flavor):
+        value = response
+        for key in path:
+            if (value := as_object(value).get(key)) is None:
+                break
+        if type(value) is int and value >= 0:
+            counts[name] = counts.get(name, 0) + value
+        elif is_required or value is not None:
+            return None
+    return counts or None
+
+
+@cache
+def _usage_paths(provider: str, flavor: str) -> list[tuple[list[str], str, bool]]:
+    """Returns the keys that lead to each count; nothing if any count is in an array."""
+    extractors = get_snapshot().find_provider(None, provider, None).extractors or ()
+    extractor = {one.api_flavor: one for one in extractors}[flavor]
+    paths: list[tuple[list[str], str, bool]] = []
+    for mapping in extractor.mappings:
+        parts = (
+            [part] if isinstance(part, str) else part for part in (extractor.root, mapping.path)
+        )
+        path = [key if isinstance(key, str) else "" for part in parts for key in part]
+        paths.append((path, mapping.dest, mapping.required))
+    return paths if all(all(path) for path, _, _ in paths) else []
