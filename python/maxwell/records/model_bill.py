@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from functools import reduce
-from operator import add, attrgetter
+from itertools import compress
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -271,15 +272,20 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         The source and refusal strings come from `later`, unless they are empty there. A cost's
         source and a model server's keep the labels of both bills.
         """
-        sums = dict(zip(_SUMMED, map(add, _summed(self), _summed(later)), strict=True))
+        # Most fields of a single call are empty, and each call is merged twice.
+        sums: dict[str, int] = {}
+        for name in compress(_SUMMED, _summed(later)):
+            sums[name] = getattr(self, name) + getattr(later, name)
         sums["wanted_microusd"] = max(self.wanted_microusd, later.wanted_microusd)
-        texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
-        texts["blocker"] = later.blocker if later.calls or later.refused else texts["blocker"]
-        texts["last_error"] = later.last_error if later.calls else texts["last_error"]
+        texts = {name: getattr(later, name) for name in compress(_TEXTS, _texts(later))}
+        if later.calls or later.refused:
+            texts["blocker"] = later.blocker
+        if later.calls:
+            texts["last_error"] = later.last_error
         if is_local_server(self.energy_source) and is_local_server(later.energy_source):
             labels = self.energy_source.split(", ")[1:]
             texts["energy_source"] = labelled_source(later.energy_source, labels)
-        if self.cost_source != texts["cost_source"]:
+        if later.cost_source and self.cost_source != later.cost_source:
             earlier = [one for one in cost_labels(self.cost_source) if one != OLD_PRICES_LABEL]
             texts["cost_source"] = labelled_cost(texts["cost_source"], earlier)
         return msgspec.structs.replace(self, **sums, **texts)
@@ -311,6 +317,7 @@ _SUMMED: Final = tuple(
     name for name in ModelBill.__struct_fields__ if name not in {"provider", "model", *_TEXTS}
 )
 _summed: Final = attrgetter(*_SUMMED)
+_texts: Final = attrgetter(*_TEXTS)
 
 
 class Bill:

@@ -14,6 +14,7 @@ _READ_BYTES: Final = 1 << 18
 _QUEUED_CONNECTIONS_MAX: Final = 1_024
 """Clients' connections that may wait for a stalled peer. Further ones are closed."""
 _ATTACHMENT_BYTES: Final = socket.CMSG_LEN(array.array("i").itemsize)
+_TRUNCATED: Final = int(socket.MSG_CTRUNC)
 
 
 class MessageSocket:
@@ -92,9 +93,9 @@ class MessageSocket:
                 size, ancillary, flags = 0, [], 0
             if not size:
                 return lines or None
-            descriptors = [number for _, _, data in ancillary for number in array.array("i", data)]
-            self._received.extend(socket.socket(fileno=number) for number in descriptors)
-            if is_truncated := bool(flags & socket.MSG_CTRUNC):
+            for _, _, data in ancillary:
+                self._received.extend(socket.socket(fileno=one) for one in array.array("i", data))
+            if is_truncated := flags & _TRUNCATED:
                 self._received.append(None)
             *complete, rest = bytes(self._buffer[:size]).split(b"\n")
             if complete and self._incoming:
@@ -102,7 +103,7 @@ class MessageSocket:
                 self._incoming.clear()
             self._incoming += rest
             lines += complete
-            if not (descriptors or is_truncated):  # The kernel ends a read after an attachment.
+            if not (ancillary or is_truncated):  # The kernel ends a read after an attachment.
                 return lines
 
     def take_attachment(self) -> socket.socket | None:

@@ -159,7 +159,10 @@ class Reserver:
         reason = ""
         if allowance_tokens := self._parsed.allowance_tokens:
             record = msgspec.structs.replace(record, uncapped=self._parsed.uncapped)
-        async for bound, shortest, mode, tier in self._offers():
+        # A generator that has begun and is dropped would need a task and a wake-up to close it.
+        first, later = [self._first_offer()], self._later_offers()
+        while offer := first.pop() if first else await anext(later, None):
+            bound, shortest, mode, tier = offer
             longest = bound.longest
             most, base, trial = bound.amount(longest), bound.amount(0), None
             least = bound.amount(max(shortest, cut_tokens and cut_tokens + bound.shortest))
@@ -242,13 +245,15 @@ class Reserver:
         tighter = counted or await self._recall_input(is_bound=True)
         self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
 
-    async def _offers(self) -> AsyncIterator[_Offer]:
+    def _first_offer(self) -> _Offer:
+        bound = self._bound(None)
+        return _Offer(bound, bound.longest, "immediate")
+
+    async def _later_offers(self) -> AsyncIterator[_Offer]:
         """Yields successively tighter cost bounds to try to reserve.
 
         A denial is recorded only for the last bound.
         """
-        bound = self._bound(None)
-        yield _Offer(bound, bound.longest, "immediate")
         if self._input_tokens > _COUNT_FROM_TOKENS:
             offer = self._offer("immediate")
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)

@@ -50,7 +50,7 @@ class KeyRedactor:
         return self._redact(data)
 
     def _occurs(self, data: bytes) -> bool:
-        return any(literal in data for literal in self._literals)
+        return any(map(data.__contains__, self._literals))
 
     def _redact(self, data: bytes) -> bytes:
         return self._pattern.sub(lambda match: b"*" * len(match[0]), data)

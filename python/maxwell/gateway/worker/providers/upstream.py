@@ -233,7 +233,8 @@ class Upstream:
             dropped.add("alt")
         base = self.address.removesuffix("/v1") if is_unversioned else self.address
         url = base + path.removeprefix(self._provider.replaced_prefix)
-        params = [(name, value) for name, value in request.query.items() if name not in dropped]
+        query = request.query.items() if "?" in request.raw_path else ()
+        params = [(name, value) for name, value in query if name not in dropped]
         if self.name == BEDROCK:
             url, region, service = aws_signing.endpoint(self._provider, request.headers, path)
             # The signature covers the URL exactly as it is sent.

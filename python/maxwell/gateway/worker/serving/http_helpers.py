@@ -48,10 +48,10 @@ _HOP_BY_HOP: Final = frozenset(
 KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
 _CONVERSATION_HEADER: Final = "x-maxwell-conversation"
 _CONVERSATION_LENGTH_MAX: Final = 128
-_STRIPPED_REQUEST_HEADERS: Final = frozenset(
+_STRIPPED_REQUEST_HEADERS: Final = _HOP_BY_HOP.union(
     {"accept-encoding", "cookie", "expect", _CONVERSATION_HEADER}
 )
-_STRIPPED_RESPONSE_HEADERS: Final = frozenset(
+_STRIPPED_RESPONSE_HEADERS: Final = _HOP_BY_HOP.union(
     {"alt-svc", "date", "server", "set-cookie", "strict-transport-security"}
 )
 _TRACEPARENT: Final = re.compile(
@@ -86,14 +86,14 @@ def upstream_headers(
 
     With `forwards_credentials`, a credential that the client obtained itself is forwarded.
     """
-    excluded = _HOP_BY_HOP | _STRIPPED_REQUEST_HEADERS | {name.lower() for name in provider_headers}
-    if not forwards_credentials:
-        excluded |= set(KEY_HEADERS)
-    forwarded = CIMultiDict(
-        (name, value)
-        for name, value in headers.items()
-        if name.lower() not in excluded and KEY_PREFIX not in value
-    )
+    forwarded: CIMultiDict[str] = CIMultiDict()
+    keys = () if forwards_credentials else KEY_HEADERS
+    for name, value in headers.items():
+        lower = name.lower()
+        if not (lower in _STRIPPED_REQUEST_HEADERS or lower in keys or KEY_PREFIX in value):
+            forwarded.add(name, value)
+    for name in provider_headers:
+        forwarded.popall(name, None)
     forwarded.update(provider_headers)
     # Disable compression so that usage can be parsed directly.
     forwarded["Accept-Encoding"] = "identity"
@@ -121,11 +121,10 @@ def conversation_name(request: web.BaseRequest) -> str:
 
 def client_headers(response: Response, redactor: KeyRedactor) -> CIMultiDict[str]:
     """Returns a provider's response headers, without its key or connection-specific headers."""
-    excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
         (name, redactor.text(value))
         for name, value in response.headers.items()
-        if name.lower() not in excluded
+        if name.lower() not in _STRIPPED_RESPONSE_HEADERS
     )
 
 
@@ -138,7 +137,7 @@ async def read_request(request: web.BaseRequest) -> bytes:
     """
     body = BytesIO()
     decoder = BodyDecoder(", ".join(request.headers.getall("Content-Encoding", ())))
-    async for chunk in request.content.iter_any():
+    while chunk := await request.content.readany():
         for number, piece in enumerate(decoder.feed(chunk)):
             body.write(piece)
             if max(body.tell(), request.content.total_bytes) > BODY_BYTES_MAX:

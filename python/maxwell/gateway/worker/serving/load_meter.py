@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 WINDOW_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 0.000_2
+"""A loop that has work polls no more often. A call takes a dozen iterations, most of them short."""
 
 
 class LoadMeter(selectors.EpollSelector):
@@ -24,15 +26,17 @@ class LoadMeter(selectors.EpollSelector):
     def __init__(self) -> None:
         super().__init__()
         self.on_window: Callable[[int], None] = lambda _: None
-        self._opened_at = self._woken_at = time.monotonic()
+        self._opened_at = self._woken_at = self._polled_at = time.monotonic()
         self._busy_s = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         now = time.monotonic()
+        if timeout == 0 and now - self._polled_at < _POLL_INTERVAL_S:
+            return []
         self._busy_s += now - self._woken_at
         if (window_s := now - self._opened_at) >= WINDOW_S:
             self.on_window(round(100 * self._busy_s / window_s))
             self._opened_at, self._busy_s = now, 0.0
         ready = super().select(timeout)
-        self._woken_at = now if timeout == 0 else time.monotonic()
+        self._woken_at = self._polled_at = now if timeout == 0 else time.monotonic()
         return ready

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import quote
 
@@ -140,6 +141,7 @@ class Route(NamedTuple):
     is_unversioned: bool = False
 
 
+@lru_cache(256)
 def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
     """Resolves a request path of the form `[/KEY][/servers]/PROVIDER/ENDPOINT` to a `Route`.
 

@@ -241,9 +241,13 @@ class Server:
 
 def _gateway_key(request: web.BaseRequest) -> str:
     """Extracts the gateway key from a request's authentication headers or query string."""
-    values = [request.headers.get(name, "") for name in KEY_HEADERS]
-    words = " ".join([*values, request.query.get("key", "")]).split()
-    return next((word for word in words if word.startswith(KEY_PREFIX)), "")
+    for name in (*KEY_HEADERS, ""):
+        for word in (
+            request.headers.get(name, "") if name else request.query.get("key", "")
+        ).split():
+            if word.startswith(KEY_PREFIX):
+                return word
+    return ""
 
 
 def run(control: socket.socket, listener: socket.socket) -> None:
