@@ -1,9 +1,11 @@
 """A node approves model calls itself, within the funds that their account has leased to it."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from maxwell.daemon.services.remote_call_queue import RemoteCallQueue
 from maxwell.records.call_approvals import LEASE_AHEAD_S, REPORT_INTERVAL_S, SILENCE_S
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
@@ -129,3 +131,14 @@ async def test_total_for_half_of_a_batch_goes_to_tasks_that_finish(world):
     assert len({one.node for job in batch.members.values() for one in job.attempts}) == 3
     finished = sum(t.cost_microusd for t in await results(batch, a) if t.outcome == "succeeded")
     assert 0.95 * limit <= finished <= invoice(world) <= limit
+
+
+@simulated
+async def test_lease_below_a_call_in_flight_causes_no_extra_reports(world):
+    a, _ = await remote_lab(world, 2 * BOUND)
+    long = Call(Amount(1_000, PRICE), Amount(3_000, BOUND), duration_s=3 * REPORT_INTERVAL_S)
+    answer = RemoteCallQueue.answer
+    with patch.object(RemoteCallQueue, "answer", autospec=True, side_effect=answer) as answers:
+        await world.wait(await world.submit(a, "agent", Script((CALL, long)), **AGENT))
+    assert invoice(world) == 2 * PRICE
+    assert answers.call_count <= 15

@@ -242,7 +242,7 @@ class RemotePayer:
         self._limits.limits, self.job.remote_total_microusd = answer.limits, answer.total_microusd
         if answer.warning:
             self._warn(answer.warning)
-        if self._lease.ceiling is not None:
+        if self._lease.ceiling is not None and answer.lease is None:
             self.on_change()  # A lease that the payer has recalled goes back at once.
         self._lease.renew(answer.lease and sent.used.amount + answer.lease)
         self._gateway.serve()
