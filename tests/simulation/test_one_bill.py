@@ -254,3 +254,29 @@ async def test_returning_node_corrects_a_job_that_was_killed_meanwhile(world, de
     world.nats.heal("b")
     status = await status_when(job, lambda status: not total(status.models).unconfirmed_microusd)
     assert total(status.models).cost_microusd == job.invoice_microusd
+
+
+@pytest.mark.parametrize(("fault", "has_ended"), [("crash", True), ("pause", False)])
+@simulated
+async def test_returning_node_corrects_the_usage_of_a_restarted_task(world, fault, has_ended):
+    """Calls within a lease are not in the job's row, and the ledger has only their cost."""
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, Script((*[CALL] * 4, Sleep(15))), 1, restart="lost")
+    async with drained(a):
+        await world.send(batch)
+        await world.until(lambda: running(world))
+    job = batch.members[1]
+    await world.until(lambda: job.invoice_microusd == 4 * CALL.price.cost_microusd)
+    await asyncio.sleep(CALL.duration_s + 1)
+    getattr(b, fault)()
+    await (world.wait(batch) if has_ended else world.running(job, 2))
+    b.resume()
+    await join(b)
+    await world.wait(batch)
+    await assert_one_bill(batch, a)
+    for work in (job, batch):
+        bill = total((await world.status(work, a)).models)
+        assert (bill.calls, bill.cost_microusd) == (8, job.invoice_microusd)
+        if work is job or not has_ended:  # A batch counts a task's energy once, when it ends.
+            assert bill.energy_uj == 8 * CALL.price.energy_uj
+    assert "on 8 model calls" in await a.client.ask(requests.bill("j-1"))

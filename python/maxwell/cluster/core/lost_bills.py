@@ -1,7 +1,7 @@
 """Corrects the model bill of a job that has left a silent node, once that node returns.
 
 Later attempts inherit the last checkpoint, in which calls in flight have their maximum cost, and
-their limits keep counting that. The jobs of a batch are corrected by `task_charges` instead.
+their limits keep counting that. A batch takes its calls and cost from `task_charges`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LOST_BILLS_MAX: Final = 4
 
 def with_lost_bill(row: JobRow) -> JobRow:
     """Records the bill that is assumed for the current attempt, whose node has failed."""
-    if row.batch or not row.usage.models:
+    if not row.usage.models:
         return row
     lost = (*row.lost_bills, (row.fence, row.usage.models))
     return replace(row, lost_bills=lost[-LOST_BILLS_MAX:])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.cluster.core.discounts import net_cost
-from maxwell.cluster.core.job_status import loss_warnings
+from maxwell.cluster.core.job_status import loss_warnings, with_job_cost
 from maxwell.observe.number_format import price
 from maxwell.units import format_energy
 
@@ -21,7 +21,7 @@ def describe_history(row: JobRow) -> str:
 
 
 def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:
-    """Describes a job's discount, and the total cost of a VM that has moved.
+    """Describes a job's discount and corrected bill, and the total cost of a VM that has moved.
 
     Args:
         process: the status of the latest attempt, as its engine reports it.
@@ -44,4 +44,8 @@ def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:
             f"paid {format_energy(cost.paid_credits)}"
             f"{f' after a discount of {discount}' if cost.discount_credits else ''}.\n"
         )
+    if (models := with_job_cost(process, row).models) != process.models:
+        from maxwell.observe.model_call_format import spending_line
+
+        text += f"Corrected after a lost node returned: {spending_line(models, None)}.\n"
     return text
