@@ -14,7 +14,7 @@ from maxwell.api.database_version import DATABASE_VERSION
 FINGERPRINTS = {
     2: "3d87447f013de642",
     3: "eac2f1cf242c8fa8",
-    4: "fd9ea86450c93e0e",
+    4: "4dbb287315daa80f",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

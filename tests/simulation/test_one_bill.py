@@ -10,7 +10,7 @@ from maxwell.observe.batch_explanation import retry_hint
 from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.model_bill import total
 from simulation.charges import LEASE_FACTOR
-from simulation.machine.gateway import ScriptedGateway
+from simulation.machine.gateway import OUTPUT_TOKENS, ScriptedGateway
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -259,7 +259,7 @@ async def test_returning_node_corrects_a_job_that_was_killed_meanwhile(world, de
 @pytest.mark.parametrize(("fault", "has_ended"), [("crash", True), ("pause", False)])
 @simulated
 async def test_returning_node_corrects_the_usage_of_a_restarted_task(world, fault, has_ended):
-    """Calls within a lease are not in the job's row, and the ledger has only their cost."""
+    """Calls within a lease are not in the job's row, but only in the ledger."""
     a, b = await funded_cluster(world, "ab")
     batch = define(world, a, Script((*[CALL] * 4, Sleep(15))), 1, restart="lost")
     async with drained(a):
@@ -277,6 +277,8 @@ async def test_returning_node_corrects_the_usage_of_a_restarted_task(world, faul
     for work in (job, batch):
         bill = total((await world.status(work, a)).models)
         assert (bill.calls, bill.cost_microusd) == (8, job.invoice_microusd)
-        if work is job or not has_ended:  # A batch counts a task's energy once, when it ends.
-            assert bill.energy_uj == 8 * CALL.price.energy_uj
+        assert bill.energy_uj == 8 * CALL.price.energy_uj
+        assert bill.output_tokens == 8 * OUTPUT_TOKENS
+    (task,) = await a.client.tasks(batch.name)
+    assert (task.result.output_tokens, task.result.model_uj) == (8 * OUTPUT_TOKENS, bill.energy_uj)
     assert "on 8 model calls" in await a.client.ask(requests.bill("j-1"))

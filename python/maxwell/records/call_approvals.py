@@ -6,11 +6,14 @@ cluster has stored it.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+
+if TYPE_CHECKING:
+    from maxwell.records.model_bill import ModelBill
 
 REPORT_INTERVAL_S: Final = 4
 """A node reports this often on all the jobs that hold funds."""
@@ -28,10 +31,28 @@ class CallUsage(msgspec.Struct, frozen=True, array_like=True):
     unconfirmed_microusd: int = 0
     credits: int = 0
     """Their energy, without what the job's own balance has paid."""
+    input_tokens: int = 0
+    cached_tokens: int = 0
+    output_tokens: int = 0
+    model_uj: int = 0
+    """Their confirmed energy, whoever pays for it."""
 
     @property
     def amount(self) -> Amount:
         return Amount(self.credits, self.cost_microusd)
+
+
+def call_counts(bill: ModelBill) -> tuple[int, ...]:
+    """Returns the fields of `CallUsage` that follow `credits`."""
+    model_uj = bill.energy_uj - bill.unconfirmed_uj
+    return bill.input_tokens, bill.cached_tokens, bill.output_tokens, model_uj
+
+
+def call_usage(bill: ModelBill, credits: int = 0) -> CallUsage:
+    """Returns the totals of a bill."""
+    return CallUsage(
+        bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, credits, *call_counts(bill)
+    )
 
 
 class CallAsk(msgspec.Struct, frozen=True, array_like=True):

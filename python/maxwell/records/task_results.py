@@ -83,6 +83,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The part of the cost that was assumed for calls whose usage is unknown."""
     energy_uj: int = 0
     """Local energy, plus the estimate for model calls."""
+    model_uj: int = 0
+    """The part of `energy_uj` for model calls. Attempts before 0.4.0 are not counted."""
     bits_q32: int = 0
     """The verified bits, in units of 2^-32."""
     delay_ns: int = 0

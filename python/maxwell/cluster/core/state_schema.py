@@ -138,6 +138,8 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The `Used.counters` of a bill that could not be delivered. An older node may drop it."""
     call_credits: int = 0
     """The same for `Bill.call_credits`."""
+    call_counts: tuple[int, ...] = ()
+    """The same for `Bill.call_counts`."""
 
 
 class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -46,7 +46,12 @@ class BillSender:
             usage = await self._engine.request(
                 messages.GetUsage(pid, row.name), messages.UsageResult
             )
-            attempt = replace(attempt, used=usage.used.counters, call_credits=usage.call_credits)
+            attempt = replace(
+                attempt,
+                used=usage.used.counters,
+                call_credits=usage.call_credits,
+                call_counts=usage.call_counts if usage.used.model_calls else (),
+            )
             if row.schema < PAYER_SCHEMA:  # This node has advanced the calls.
                 attempt = replace(attempt, used=attempt.used[:_OLD_COUNTERS], call_credits=0)
         try:
@@ -95,7 +100,7 @@ def bills_of(row: JobRow, attempt: RemoteAttempt) -> list[Bill]:
     left -= discount_credits(used.energy_uj, left, attempt.discount_ppm)
     # The first part includes automatic top-ups.
     first = max(row.funds, left - sum(top_up.credits for top_up in attempt.gifts))
-    bills = [Bill(attempt.grant, min(left, first), used, attempt.call_credits)]
+    bills = [Bill(attempt.grant, min(left, first), used, attempt.call_credits, attempt.call_counts)]
     for top_up in attempt.gifts:
         left -= bills[-1].credits
         bills.append(Bill(top_up.grant, min(left, top_up.credits)))
@@ -116,7 +121,13 @@ def _with_usage(attempt: RemoteAttempt) -> Amendment:
 
     def change(row: JobRow) -> JobRow:
         lives = (
-            replace(one, used=attempt.used, call_credits=attempt.call_credits, gifts=attempt.gifts)
+            replace(
+                one,
+                used=attempt.used,
+                call_credits=attempt.call_credits,
+                call_counts=attempt.call_counts,
+                gifts=attempt.gifts,
+            )
             if one.fence == attempt.fence and not one.used
             else one
             for one in row.lives

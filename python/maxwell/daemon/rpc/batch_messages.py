@@ -52,6 +52,8 @@ class Bill(msgspec.Struct, frozen=True):
     """The attempt's usage. Only the first part of a bill carries it."""
     call_credits: int = 0
     """The energy of all its model calls, without what `credits` pays for."""
+    call_counts: tuple[int, ...] = ()
+    """See `maxwell.records.call_approvals.call_counts`."""
 
 
 class ReportCalls(msgspec.Struct, frozen=True, tag="report_calls"):

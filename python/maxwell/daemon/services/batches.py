@@ -807,7 +807,9 @@ class BatchManager:
             store.save(name, record)
             steps = tuple(step.result for step in record.cursor.steps)
             progress = status.batch and replace(status.batch, steps=steps)
-            status = replace(status, models=record.cursor.models, batch=progress)
+            status = replace(
+                status, models=record.cursor.models, used_uj=record.cursor.used_uj, batch=progress
+            )
             self.finished[name] = self._persistent.batch_results[status.pid] = status
 
     def _count(

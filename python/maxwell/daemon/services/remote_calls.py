@@ -166,7 +166,10 @@ class RemoteCallManager:
         calls = row.used.calls + (0 if row.lost_day is None else row.in_flight)
         cost = row.charged_microusd
         confirmed = row.used.cost_microusd - row.used.unconfirmed_microusd
-        self._on_charged(row.batch, row.job, share, CallUsage(calls, cost, cost - confirmed))
+        used = replace(
+            row.used, calls=calls, cost_microusd=cost, unconfirmed_microusd=cost - confirmed
+        )
+        self._on_charged(row.batch, row.job, share, used)
 
     def poll(self) -> None:
         """Charges the calls of silent attempts as unconfirmed, so that no call waits for them."""

@@ -161,7 +161,11 @@ class ReservationManager:
         used = bill.used or Used()
         self._cover_gpus(bill.grant, row, used.gpu_uj)
         calls = CallUsage(
-            used.model_calls, used.model_cost_microusd, used.unconfirmed_microusd, bill.call_credits
+            used.model_calls,
+            used.model_cost_microusd,
+            used.unconfirmed_microusd,
+            bill.call_credits,
+            *bill.call_counts,
         )
         self._calls.finish(bill.grant, row.payer, calls if used.ended else None)
         del self._gpu_uj[bill.grant]

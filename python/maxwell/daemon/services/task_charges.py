@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.task_store import TaskStore
 
 _AMOUNTS: Final = ("calls", "cost_microusd", "unconfirmed_microusd")
+_TOKENS: Final = ("input_tokens", "cached_tokens", "output_tokens")
 
 
 def apply_charges(store: TaskStore, batch: str, cursor: BatchCursor, index: int) -> bool:
@@ -24,15 +25,21 @@ def apply_charges(store: TaskStore, batch: str, cursor: BatchCursor, index: int)
     if not cursor.has_charges or index in cursor.active or not (old := store.result(batch, index)):
         return False
     charges = store.charges(batch, index).values()
-    new = replace(old, **{key: sum(getattr(one, key) for one in charges) for key in _AMOUNTS})
+    sums = {key: sum(getattr(one, key) for one in charges) for key in _AMOUNTS}
+    for key in (*_TOKENS, "model_uj"):  # Either record may lack a lost attempt's last calls.
+        sums[key] = max(getattr(old, key), sum(getattr(one, key) for one in charges))
+    added_uj = sums["model_uj"] - old.model_uj
+    new = replace(old, **sums, energy_uj=old.energy_uj + added_uj)
     # The charges are incomplete if a node of an earlier release has joined and run the task.
     if new == old or new.cost_microusd < old.cost_microusd - old.unconfirmed_microusd:
         return False
-    change = {key: getattr(new, key) - getattr(old, key) for key in _AMOUNTS}
+    change = {key: getattr(new, key) - getattr(old, key) for key in (*_AMOUNTS, *_TOKENS)}
+    change["energy_uj"] = added_uj
     history, steps = list(old.history), list(cursor.steps)
     at = max(range(len(history)), key=lambda n: (history[n].verdict == "interrupted", n))
     was = history[at]
-    history[at] = replace(was, **{k: max(0, getattr(was, k) + change[k]) for k in _AMOUNTS[:2]})
+    keys = ("calls", "cost_microusd", "energy_uj")
+    history[at] = replace(was, **{k: max(0, getattr(was, k) + change[k]) for k in keys})
     if steps:
         steps[was.step] = (
             steps[was.step].after(was, 0, -1).after(history[at], change["unconfirmed_microusd"])
@@ -40,11 +47,13 @@ def apply_charges(store: TaskStore, batch: str, cursor: BatchCursor, index: int)
     store.set_result(batch, index, replace(new, history=tuple(history)))
     before = cursor.models
     cursor.models, cursor.steps = _changed(before, change), tuple(steps)
+    cursor.used_uj += added_uj
     cursor.total_spent_microusd = max(0, cursor.total_spent_microusd + change["cost_microusd"])
     if provisional := store.provisional(batch, index):  # Its correction also takes this back.
         removed = Bill((*before, *(one.negated() for one in cursor.models))).models()
         bill = Bill((*(one.negated() for one in removed), *provisional.counted.models))
-        counted = replace(provisional.counted, models=tuple(bill.models()))
+        used_uj = provisional.counted.used_uj + added_uj
+        counted = replace(provisional.counted, models=tuple(bill.models()), used_uj=used_uj)
         store.set_provisional(batch, index, replace(provisional, counted=counted))
     return True
 

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.daemon.rpc.messages import Checkpoint
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.grants.token import grant_of
-from maxwell.records.call_approvals import CallUsage
+from maxwell.records.call_approvals import CallUsage, call_usage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import ModelBill, total
 from maxwell.units import PPM
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
 TOKENS_INTERVAL_NS: Final = 300_000_000_000
-"""Interval for the checkpoints that add only token counts to what an account's ledger has."""
+"""Interval for the checkpoints of a task whose account's ledger has its bill."""
 UNREPORTED_S: Final = 30
 """Upper bound on the CPU time that a job can use after its last checkpoint.
 
@@ -100,8 +100,7 @@ class Checkpoints(UsageStore):
             self.save(job, is_reservation=is_reservation, is_refund=is_refund)
         if (batch := entry.config.cluster_batch) and not entry.config.home_node:
             bill = total(entry.worst_case + entry.sandboxes.bill(is_worst_case=True).models)
-            used = CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd)
-            self.on_charged(batch, entry.name, str(entry.number), used)
+            self.on_charged(batch, entry.name, str(entry.number), call_usage(bill))
         is_limited = self._is_limited(entry)
         if is_reservation and not is_limited:  # The next commit counts it as daily spending.
             self._persistent.save_process_later(entry, self._engine.clock, is_binding=False)

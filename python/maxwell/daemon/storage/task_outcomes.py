@@ -145,6 +145,7 @@ def _add_job(
         cost_microusd=before.cost_microusd + bill.cost_microusd,
         unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
         energy_uj=before.energy_uj + exited.used_uj,
+        model_uj=before.model_uj + bill.energy_uj,
         bits_q32=before.bits_q32,
         delay_ns=before.delay_ns + bill.delay_ns,
         pids=(*before.pids, *pids)[-PIDS_MAX:],

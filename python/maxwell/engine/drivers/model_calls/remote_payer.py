@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.drivers.model_calls.spending_lease import SpendingLease
 from maxwell.gateway.engine.funds.call_approvals import Approvals
-from maxwell.records.call_approvals import REPORT_INTERVAL_S, CallAnswer, CallReport, CallUsage
+from maxwell.records.call_approvals import (
+    REPORT_INTERVAL_S,
+    CallAnswer,
+    CallReport,
+    call_usage,
+)
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import total, unpaid_credits
 from maxwell.units import NS_PER_S
@@ -215,7 +220,7 @@ class RemotePayer:
             version=self._version,
             batch=config.cluster_batch,
             job=config.name,
-            used=CallUsage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, credits),
+            used=call_usage(bill, credits),
             held=self._held + (self.unused_lease or NOTHING).beyond(unused),
             in_flight=len(self._gateway.calls.in_flight) + len(self._approvals.answers),
             own_credits=energy.own_credits if asks else 0,
