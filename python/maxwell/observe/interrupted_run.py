@@ -182,6 +182,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         loop=None,
         conversations=None,
         gpu=replay.gpu,
+        sandboxes=None,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,
