@@ -32,6 +32,7 @@ __all__ = [
     "SecretVector",
     "Slot",
     "Slots",
+    "TextRelay",
     "TransformerEngine",
     "TransformerProver",
     "TransformerSession",
