@@ -96,7 +96,9 @@ def batch_manager(crowd: Crowd, agents: list[Agent], store: Store) -> BatchManag
         processes=processes,
         add=add,
     )
-    tables = {name: Table() for name in ("batches", "batch_cursors", "batch_results")}
+    tables = {
+        name: Table() for name in ("batches", "batch_cursors", "batch_results", "batch_active")
+    }
     tasks = TaskStore(store)
     state: Any = Stub(
         **tables, tasks=tasks, save_process=ignore, clock=Stub(now_s=lambda: crowd.now_s)
