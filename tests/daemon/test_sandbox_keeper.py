@@ -1,4 +1,4 @@
-"""What happens to a sandbox and its disk when its VM ends."""
+"""The handling of a sandbox and its disk when its VM ends."""
 
 import asyncio
 from types import SimpleNamespace

@@ -157,7 +157,7 @@ class Member:
 
     @property
     def upgrade_advice(self) -> str:
-        """What to do about peers that run release 0.1; empty if there are none."""
+        """Advice about peers that run release 0.1; empty if there are none."""
         names = ", ".join(self.reconciler.membership.ring.outdated)
         return names and (
             f"this release cannot work with Maxwell 0.1, which runs on {names}; "

@@ -35,7 +35,7 @@ class CallUsage(msgspec.Struct, frozen=True, array_like=True):
     cached_tokens: int = 0
     output_tokens: int = 0
     model_uj: int = 0
-    """Their confirmed energy, whoever pays for it."""
+    """The confirmed energy of the calls, regardless of the payer."""
 
     @property
     def amount(self) -> Amount:
@@ -86,7 +86,7 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cost of the trials that were cut."""
     job: str = ""
     lease: Amount | None = None
-    """What the attempt would like to hold in all, so that its next calls need not ask."""
+    """The requested size of the lease, including the funds already held."""
 
 
 class PayerLimit(msgspec.Struct, frozen=True):
@@ -109,6 +109,6 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """By `Blocker`."""
     warning: str = ""
     lease: Amount | None = None
-    """What calls may use beyond the report's `used`. If None, as from 0.3.0, each has to ask."""
+    """The funds leased beyond the report's `used`. If None, as from 0.3.0, each call must ask."""
     total_microusd: int | None = None
     """The `total_spend_max` of the attempt's batch."""

@@ -34,7 +34,7 @@ _IDLE_INTERVALS: Final = 3
 class _Call(NamedTuple):
     at_ns: int
     spent: Amount
-    """What the job had spent by then."""
+    """The job's spending at that time."""
     held: Amount
     """The reservations of this call and of those in flight."""
 
