@@ -72,13 +72,12 @@ def test_no_formula_is_broken_into_a_list() -> None:
 
 
 def test_fleet_how_to_examples_parse(tmp_path: Path) -> None:
-    first, rivals, power, *_ = blocks("guides/fleets.md", "toml")
+    first, power, *_ = blocks("guides/fleets.md", "toml")
     sponsor, *_ = blocks("guides/rewards.md", "toml")
     (tmp_path / "data").mkdir()
     for text in (
         first,
         first + 'rewards = ["primes"]\n' + sponsor,
-        rivals,
         power + first.partition("\n\n")[2],
     ):
         tables = tomllib.loads(text, parse_float=Decimal)
