@@ -11,7 +11,7 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from cli.shell import blocks
-from docgen.sections import regenerate, stale_pages
+from docgen.sections import regenerate, stale_pages, update_pages
 from maxwell.cli.commands.docs import pages
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
@@ -62,6 +62,21 @@ def test_regeneration_replaces_only_generated_text() -> None:
     assert "OLD" not in text
     with pytest.raises(ValueError, match="missing"):
         regenerate(f"<!-- generated: error-codes -->\nhandwritten\n{text}")
+
+
+def test_included_table_moves_into_its_page(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("docgen.sections.REPOSITORY", tmp_path)
+    monkeypatch.setattr("docgen.sections.DOCS", tmp_path / "docs")
+    page, table = tmp_path / "README.md", tmp_path / "docs/a/b/table.md"
+    page.write_text("<!-- generated: include a/b/table.md -->\nOLD\n<!-- end generated -->")
+    assert update_pages() == []
+    table.parent.mkdir(parents=True)
+    table.write_text("NEW")
+    assert update_pages() == [page]
+    assert "NEW" in page.read_text()
+    assert not table.exists()
 
 
 def test_no_formula_is_broken_into_a_list() -> None:

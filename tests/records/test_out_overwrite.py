@@ -196,6 +196,9 @@ def test_experiment_results_do_not_overwrite_user_files(tmp_path: Path) -> None:
     docs = Path(__file__).resolve().parents[2] / "docs/experiments/scientist-vs-leech"
     check_files(docs, names, what="results")
     check_files(tmp_path, names, what="results")
+    page = (docs.parents[1] / "experiments.md").read_text()
+    (tmp_path / "table.md").write_text(page.split("scientist-vs-leech/table.md -->\n\n")[1])
+    check_files(tmp_path, names, what="results")
     for name in names:
         (tmp_path / name).write_text("mine")
     with pytest.raises(ConfigError, match=r"'figures.json'.*'table.md'.*'ratio.svg'"):

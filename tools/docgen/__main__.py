@@ -1,8 +1,7 @@
 """Rewrites stale generated sections: `make docs-generate`."""
 
 from docgen import REPOSITORY
-from docgen.sections import stale_pages
+from docgen.sections import update_pages
 
-for page, text in stale_pages().items():
-    page.write_text(text, encoding="utf-8")
+for page in update_pages():
     print(f"updated {page.relative_to(REPOSITORY)}")

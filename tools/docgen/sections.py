@@ -2,6 +2,9 @@
 
 A section starts with a `<!-- generated: NAME ARGUMENT... -->` line and ends with
 `<!-- end generated -->`. NAME is a key of `GENERATORS`.
+
+An `include` section holds the table of a long experiment. The experiment writes a file, which
+`update_pages` moves into the page. Without that file, the section stays as it is.
 """
 
 from __future__ import annotations
@@ -54,15 +57,32 @@ def regenerate(text: str) -> str:
 
 def _render(section: re.Match[str]) -> str:
     name, *arguments = section[1].split()
+    if name == "include" and not (DOCS / arguments[0]).exists():
+        return section[0]
     content = "\n".join(line.rstrip() for line in GENERATORS[name](*arguments)).strip()
     return f"{_START}{section[1]}-->\n\n{content}\n\n{_END}"
+
+
+def _pages() -> list[Path]:
+    return sorted([REPOSITORY / "README.md", *DOCS.glob("*.md"), *DOCS.glob("*/*.md")])
 
 
 def stale_pages() -> dict[Path, str]:
     """Returns the up-to-date text of each page whose generated sections have changed."""
     stale: dict[Path, str] = {}
-    for page in sorted([REPOSITORY / "README.md", *DOCS.glob("*.md"), *DOCS.glob("*/*.md")]):
+    for page in _pages():
         committed = page.read_text(encoding="utf-8")
         if (current := regenerate(committed)) != committed:
             stale[page] = current
     return stale
+
+
+def update_pages() -> list[Path]:
+    """Rewrites and returns the stale pages, and deletes the files that pages have included."""
+    stale = stale_pages()
+    for page, text in stale.items():
+        page.write_text(text, encoding="utf-8")
+    for page in _pages():
+        for path in re.findall(rf"{_START}include (\S+)", page.read_text(encoding="utf-8")):
+            (DOCS / path).unlink(missing_ok=True)
+    return list(stale)
