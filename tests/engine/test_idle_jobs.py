@@ -31,9 +31,11 @@ class Visits(Subsystem):
 
     def __init__(self) -> None:
         self.pids: set[int] = set()
+        self.count = 0
 
     def on_settlement(self, slots) -> None:
         self.pids = set(slots)
+        self.count += 1
 
 
 class Node(Harness):
@@ -47,6 +49,10 @@ class Node(Harness):
 
     def is_idle(self, *entries: ProcessEntry) -> bool:
         return all(entry in self.engine.processes.idle.values() for entry in entries)
+
+    def pass_second(self) -> None:
+        for _ in range(LARGE_FLEET_SETTLE_EPOCHS):
+            self.engine.end_epoch()
 
     def script(self, text: str, **settings: object) -> ProcessEntry:
         """Starts a shell script that prints a line once it is ready, and waits until it is idle."""
@@ -95,11 +101,23 @@ def test_sweep_takes_turns(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def sweeps_all() -> bool:
         turns = []
         for _ in range(SLEEPERS // 2):
-            node.engine.end_epoch()
+            node.pass_second()
             turns += node.visits.pids
         return sorted(turns) == [entry.pid for entry in node.sleepers]
 
     node.run_until(sweeps_all)
+
+
+def test_small_idle_node_settles_all_jobs_once_a_second(node, monkeypatch):
+    monkeypatch.setattr(idle_jobs, "SWEEP_JOBS", SLEEPERS)
+
+    def settles_once():
+        before = node.visits.count
+        node.pass_second()
+        return node.visits.count == before + 1
+
+    node.run_until(settles_once)
+    assert node.visits.pids == {entry.pid for entry in node.sleepers}
 
 
 def test_job_that_wakes_is_billed(node: Node) -> None:
@@ -210,7 +228,7 @@ def test_receipts_cover_idle_jobs(node: Node, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(engine, "subsystems", (*engine.subsystems, signing))
     engine.end_epoch()
     receipts.is_wanted = True
-    engine.end_epoch()
+    node.pass_second()
     assert signed[-1] == {entry.pid for entry in node.sleepers}
 
 

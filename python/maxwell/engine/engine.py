@@ -311,16 +311,27 @@ class Engine(ABC):
         self.epoch += 1
         for subsystem in self.subsystems:
             subsystem.on_epoch()
-        counted = self.processes.known if self._is_run else self.processes.current
-        may_skip = len(counted) > LARGE_FLEET_SIZE and self.epoch % LARGE_FLEET_SETTLE_EPOCHS
-        if may_skip and not self._is_top_up_urgent():
+        is_regular = self.epoch % LARGE_FLEET_SETTLE_EPOCHS == 0
+        if not (is_regular or self._needs_early_settlement()):
             return
         receipts = self.journal.receipts
         if self._idle_jobs is None or (receipts and receipts.is_due(self.processes.live_count)):
             self.settle_all()
-        else:
-            self._idle_jobs.wake_due()
-            self._settle_awake()
+            return
+        if is_regular:
+            self._idle_jobs.wake_changed()
+            self._idle_jobs.sweep()
+        self._settle_awake()
+
+    def _needs_early_settlement(self) -> bool:
+        """Returns whether to settle in an epoch between the regular settlements of each second."""
+        processes = self.processes
+        if len(processes.known if self._is_run else processes.current) > LARGE_FLEET_SIZE:
+            return self._is_top_up_urgent()
+        if self._idle_jobs is None:
+            return True
+        self._idle_jobs.wake_changed()
+        return bool(processes.awake) or self._fleet.heat is not None  # Heat control reads power.
 
     def _is_top_up_urgent(self) -> bool:
         """Returns whether a process could run short before the next regular settlement."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
 
 SWEEP_JOBS: Final = 64
-"""The most idle jobs, longest idle first, that each settlement includes anyway."""
+"""The most idle jobs, longest idle first, that are settled anyway each second."""
 SWEEP_SETTLEMENTS: Final = 60
 """The number of settlements in which that sweep should reach every idle job: about a minute."""
 RENT_DIVISOR: Final = 8
@@ -51,17 +51,16 @@ class IdleJobs:
             for entry in filter(None, map(idle.get, self._slots.take_changed())):
                 self._processes.wake(entry)
 
-    def wake_due(self) -> None:
-        """Wakes the idle jobs that the next settlement must include."""
-        self.wake_changed()
-        count = min(SWEEP_JOBS, -(-len(self._processes.idle) // SWEEP_SETTLEMENTS))
+    def sweep(self) -> None:
+        """Wakes the jobs that have been idle longest, or all of a small node's."""
+        count = len(self._processes.idle)
+        if len(self._processes.current) > SWEEP_JOBS:
+            count = min(SWEEP_JOBS, -(-count // SWEEP_SETTLEMENTS))
         for entry in list(islice(self._processes.idle.values(), count)):
             self._processes.wake(entry)
 
     def rest(self, settled: Mapping[int, Slot]) -> None:
         """Marks as idle the jobs of a settlement that have done nothing since the previous one."""
-        if len(self._processes.current) <= SWEEP_JOBS:
-            return
         for pid, slot in settled.items():
             entry = self._processes.awake.get(pid)
             if entry is not None and slot.pid == pid and self._is_idle(entry, slot):

@@ -104,7 +104,7 @@ class StatsSampler(Subsystem):
         """Publishes a metrics snapshot and logs a `sample` event."""
         engine, clock = self._engine, self._engine.clock
         if not self._has_views:
-            self.metered_uj = self._energy.read().metered_uj + self._energy.gpu_uj
+            self.metered_uj = engine.reading.metered_uj + self._energy.gpu_uj
             self._update_power(self.metered_uj)
             return
         split = self._energy.split(self._energy.read(), self._processes.processes_uj)
