@@ -10,11 +10,12 @@ from msgspec import inspect
 
 import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
+from maxwell.daemon.storage.redo_log import RedoRecord
 
 FINGERPRINTS = {
     2: "3d87447f013de642",
     3: "eac2f1cf242c8fa8",
-    4: "4dbb287315daa80f",
+    4: "7a9a547d00999375",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 
@@ -74,7 +75,7 @@ def fingerprint(kinds):
 
 
 def test_schema_changes_only_with_its_version():
-    kinds = tables()
+    kinds = tables() | {"node.redo": RedoRecord}
     assert {"balances", "processes", "progress", "usage", "outbox", "reward_jobs"} <= kinds.keys()
     assert max(FINGERPRINTS) == DATABASE_VERSION
     assert fingerprint(kinds) == FINGERPRINTS[DATABASE_VERSION], (

@@ -4,13 +4,16 @@ import asyncio
 
 import pytest
 
+from maxwell.api.call_log import CallLogDecoder
 from maxwell.client import requests
+from maxwell.daemon.storage import redo_log
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
 from simulation.test_shared_limits import batch_of, granted, payer, stated
+from simulation.world import World
 
 CALL = Call(duration_s=0.01)
 LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}
@@ -55,9 +58,10 @@ async def test_calls_that_can_start_together_share_a_commit(world):
 
 
 @pytest.mark.parametrize("then", ["crash", "status", "epoch"])
+@pytest.mark.parametrize("cluster", [funded_cluster, World.cluster])
 @simulated
-async def test_crash_never_forgets_a_call(world, then):
-    (node,) = await funded_cluster(world, "a", is_member=False)
+async def test_crash_never_forgets_a_call(world, cluster, then):
+    (node,) = await cluster(world, "a", is_member=False)
     job = await world.submit(node, "j", Script((Sleep(1), CALL, Sleep(100))), **LIMITED)
     await world.until(lambda: granted(job), interval_s=0.001)
     expected = CALL.bound
@@ -103,3 +107,35 @@ async def test_bill_and_daily_spending_agree_after_a_crash_without_a_limit(world
     await asyncio.sleep(5)
     billed = await billed_after_crash(world, node, job)
     assert billed == node.ledger.daily_limits.spent_microusd("default") == CALL.bound.cost_microusd
+
+
+@pytest.mark.parametrize(
+    ("fault", "wait_s", "file_bytes"),
+    [("crash", 0, 1 << 20), ("lose_power", 0.11, 1 << 20), ("crash", 0, 16 << 10)],
+)
+@simulated
+async def test_calls_between_commits_are_recovered_once(
+    world, monkeypatch, fault, wait_s, file_bytes
+):
+    monkeypatch.setattr(redo_log, "FILE_BYTES", file_bytes)
+    (node,) = await world.cluster("a", is_member=False)
+    script = Script((Sleep(1.2), *[CALL] * 25, CALL._replace(duration_s=60)))
+    job = await world.submit(node, "j", script, **LIMITED)
+    await world.until(lambda: granted(job), interval_s=0.001)
+    before, (entry,) = commits(node), node.daemon.engine.processes
+    await world.until(lambda: total(entry.worst_case).calls == 26, interval_s=0.001)
+    await asyncio.sleep(wait_s)
+    assert commits(node) - before < 10
+    persistent = node.daemon.dispatcher._persistent
+    assert persistent.redo.read()
+    getattr(node, fault)()
+    await node.start()
+    expected = 25 * CALL.price.cost_microusd + CALL.bound.cost_microusd
+    assert await billed_after_crash(world, node, job) == expected
+    assert node.ledger.daily_limits.spent_microusd("default") == expected
+    decoder, log = CallLogDecoder(), node.daemon.engine.journal.calls.read(entry.number)
+    assert (len(list(decoder.feed(b"".join(log)))), len(decoder.finish())) == (25, 1)
+    await node.stop()
+    segments = persistent.store.path.parent.glob("records/*/events*")
+    assert sum(path.read_text().count('"model_call"') for path in segments) == 51
+    await node.start()

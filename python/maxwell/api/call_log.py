@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api.log_files import NOTE, FrameDecoder
-from maxwell.records.call_list import CallGap, CallMerger, ModelCall
+from maxwell.records.call_list import CallGap, CallMerger, ModelCall, call_of_event
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.records.call_event import CallEvent
 
 CALLS_STREAM: Final = "calls"
 """The `stream` of a log request that selects the call log, and the name of its directory."""
@@ -26,6 +28,14 @@ def encode_step(pid: int, call: ModelCall) -> bytes:
     values = zip(_DEFAULTS, msgspec.structs.astuple(call), strict=True)
     fields = {name: value for (name, default), value in values if value != default}
     return msgspec.json.encode((pid, fields)) + b"\n"
+
+
+def encode_event(event: CallEvent, fields: Mapping[str, object]) -> bytes:
+    """Encodes the content of the frame for an event that has these `fields`."""
+    call = call_of_event(fields)
+    if not call.started_unix_ns:
+        call = msgspec.structs.replace(call, started_unix_ns=event.unix_ns)
+    return encode_step(event.process_number, call)
 
 
 class CallLogDecoder:

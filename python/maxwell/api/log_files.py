@@ -165,11 +165,11 @@ class LogWriter:
             cleanup.pop_all()
         return copy, is_whole
 
-    def write(self, pid: int, stream: int, data: bytes) -> int | None:
-        """Appends output and returns the total bytes logged so far, or None if the write failed."""
+    def write(self, pid: int, stream: int, *contents: bytes) -> int | None:
+        """Appends frames and returns the total bytes logged so far, or None if the write failed."""
         if (position := self._positions.get(pid)) is None:
             position = self._positions[pid] = LogPosition()
-        parts = [(stream, data)]
+        parts = [(stream, data) for data in contents]
         if pid in self.write_errors:
             parts.insert(0, (NOTE, f"{self.write_errors[pid]}\n".encode()))
         encoded = b"".join(frame(*part) for part in parts)

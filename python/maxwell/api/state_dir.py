@@ -36,6 +36,7 @@ LOCK_FILE: Final = "node.lock"
 LOGS_DIR: Final = "logs"
 DATABASE_FILE: Final = "node.db"
 FENCE_FILE: Final = "node.fence"
+REDO_FILE: Final = "node.redo"
 RESERVE_FILE: Final = "node.reserve"
 E2B_ENV_FILE: Final = "e2b.env"
 CORE_POWER_FILE: Final = "core-power.json"
@@ -44,7 +45,7 @@ _KNOWN_ENTRIES: Final = {
     *(DATABASE_FILE, f"{DATABASE_FILE}-wal", f"{DATABASE_FILE}-shm", FENCE_FILE),
     *("token", "tls.crt", "tls.key", "uploads", "cluster.key", "cluster.lives", "jobs"),
     *("uploads.pins", "uploads.grants", "uploads.swept", "cluster.drained", CORE_POWER_FILE),
-    RESERVE_FILE,
+    *(REDO_FILE, RESERVE_FILE),
 }
 SOCKET_PATH_BYTES_MAX: Final = 107
 """Linux's limit on the length of a Unix socket path."""

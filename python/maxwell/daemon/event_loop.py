@@ -87,7 +87,7 @@ class DaemonLoop:
         dispatcher.ledgers.poll()
         # Waking the API process for each event of a batch would slow down short jobs.
         is_sending = api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle
-        if self._commit(force=is_sending and self._stores.persistent.has_unsaved_processes):
+        if self._commit(force=is_sending and not self._stores.persistent.prepare_messages()):
             cells.flush()
             if is_sending or api_process.channel.has_urgent:
                 api_process.channel.release()

@@ -188,7 +188,7 @@ class Daemon:
         journal = DaemonJournal(
             self._state.logs,
             api_process.channel,
-            host.clock,
+            persistent,
             on_measure=self._on_measure,
             records=audit_log,
             retention=self._log_retention,

@@ -13,6 +13,7 @@ from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, remove_stale_checkpoints
 from maxwell.daemon.storage.power_failures import PowerFailureDetector
 from maxwell.daemon.storage.recovery import recover
+from maxwell.daemon.storage.redo_replay import replay_calls
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker, usage_account
 
@@ -78,10 +79,12 @@ def open_and_recover(
         reserve.check()
     stack.callback(store.close)
     persistent = PersistentState(store, RollbackFence(state.path, store))
+    stack.callback(persistent.redo.close)
     power_failures = PowerFailureDetector(state.path, host.clock.boot_id())
     stack.callback(power_failures.close)
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)
     audit_log = AuditLog(store, state.records, keep=retention, clock=persistent.clock)
+    replay_calls(persistent, audit_log, state.logs)
     recovered = recover(persistent, meters, state.path)
     usage.grants = persistent.grants.load()
     usage.recover(

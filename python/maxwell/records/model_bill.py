@@ -395,6 +395,16 @@ class Bill:
         return list(self._models.values())
 
 
+def worst_case(
+    models: Iterable[ModelBill], reservations: Iterable[CallStep]
+) -> tuple[ModelBill, ...]:
+    """Returns a bill with each unfinished call charged its full reservation."""
+    bill = Bill(models)
+    for step in reservations:
+        bill.add_interrupted(step.call, step.amount)
+    return tuple(bill.models())
+
+
 def unpaid_credits(models: Iterable[ModelBill], paid_credits: int) -> int:
     """Returns the chargeable energy of some calls that `paid_credits` does not cover."""
     return max(0, sum(model.energy_uj - model.overrun_uj for model in models) - paid_credits)

@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from typing import IO, TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
-from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_step
+from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
+from maxwell.daemon.storage.audit_log import OMITTED_EVENTS, with_short_name
 from maxwell.engine.core.journal import Journal
-from maxwell.grants.job_names import unqualified_name
-from maxwell.records.call_list import call_of_event
 from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
     from pathlib import Path
 
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.rpc.messages import RpcRequest
     from maxwell.daemon.storage.audit_log import AuditLog
+    from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.util.clock import Clock
+    from maxwell.records.call_event import CallEvent
 
 _LOG: Final = logging.getLogger("maxwell")
 
@@ -35,7 +34,7 @@ class DaemonJournal(Journal):
     Args:
         directory: the log directory.
         channel: the channel to the API process.
-        clock: dates the model calls.
+        persistent: makes the steps of model calls durable until they are logged.
         on_measure: called if startup has to wait for calibration.
         records: the audit log; None discards events and receipts.
         retention: retention policy for the logs of exited processes.
@@ -49,7 +48,7 @@ class DaemonJournal(Journal):
         self,
         directory: Path,
         channel: RpcChannel[RpcRequest],
-        clock: Clock,
+        persistent: PersistentState,
         *,
         on_measure: Callable[[], None] | None = None,
         records: AuditLog | None = None,
@@ -63,35 +62,49 @@ class DaemonJournal(Journal):
         self.vm_progress = ""
         self.on_progress = self._log_progress
         self._channel = channel
-        self._clock = clock
+        self._persistent = persistent
+        self._unlogged: list[CallEvent] = []
+        persistent.log_calls = self.flush
         self._process_table: ProcessTable | None = None
         if records is not None:
             records.set_warning_handler(lambda text: self.warn(0, text))
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes an event to the audit log with a wall-clock timestamp."""
-        process = fields.get("process")
-        if name == "model_call":
-            self._log_call(t_ns, str(process), fields)
-        if isinstance(process, str) and (short := unqualified_name(process)) != process:
-            fields |= {"process": short, "qualified_name": process}
+        if name not in OMITTED_EVENTS:
+            self.flush()
+        fields = with_short_name(fields)
         super().event(name, t_ns, **fields)
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
 
-    def _log_call(self, t_ns: int, process: str, fields: Mapping[str, object]) -> None:
-        """Appends a billing step to a process's call log and notifies the API process."""
-        entry = None if self._process_table is None else self._process_table.by_name.get(process)
-        if entry is None:
+    def model_call(self, t_ns: int, event: CallEvent) -> None:
+        """Keeps a billing step until the next event, commit or message to a client."""
+        del t_ns
+        self._unlogged.append(event)
+        self._persistent.call_events.append(event)
+        if event.step.step == "refused":
+            self.flush()
+
+    def flush(self) -> None:
+        """Writes the billing steps to the audit and call logs, and notifies the API process."""
+        if not self._unlogged:
             return
-        call = call_of_event(fields)
-        if not call.started_unix_ns:
-            call = replace(call, started_unix_ns=self._clock.wall_ns())
-        length = self.calls.write(entry.number, STDOUT, encode_step(entry.number, call))
-        if length is None:
-            self._warn_of_gap(t_ns, entry, "call log", self.calls.write_errors[entry.number])
-        elif not call.unfinished:
-            self._channel.put(LogAppended(entry.number, length), can_wait=True)
+        events, self._unlogged = self._unlogged, []
+        fields, frames = [event.fields() for event in events], defaultdict[int, list[bytes]](list)
+        if self._audit_log is not None:
+            self._audit_log.event("model_call", *map(with_short_name, fields))
+        for event, its_fields in zip(events, fields, strict=True):
+            frames[event.process_number].append(encode_event(event, its_fields))
+        ended = {event.process_number for event in events if event.step.step != "reserved"}
+        assert self._process_table is not None
+        for number, contents in frames.items():
+            if (entry := self._process_table.by_number.get(number)) is None:
+                continue
+            if (length := self.calls.write(number, STDOUT, *contents)) is None:
+                self._warn_of_gap(0, entry, "call log", self.calls.write_errors[number])
+            elif number in ended:
+                self._channel.put(LogAppended(number, length), can_wait=True)
 
     def _log_progress(self, text: str) -> None:
         self.vm_progress = text
@@ -129,6 +142,7 @@ class DaemonJournal(Journal):
     def end_output(self, t_ns: int, process: str) -> None:
         """Drops the in-memory state of an exited process's logs."""
         del t_ns
+        self.flush()
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None and not entry.awaits_judge:
             self.logs.forget(entry.number)

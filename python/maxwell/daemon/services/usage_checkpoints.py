@@ -1,6 +1,6 @@
 """Write-ahead persistence of job usage, so that lifetime limits survive a crash.
 
-A model call is sent only after its reservation is in the node's database and, for a job that
+A model call is sent only after its reservation is on the node's disk and, for a job that
 another node may restart, in the cluster store. After a crash, the job restarts from that usage. If
 this node has a cluster job's account, the call also waits until its ledger is replicated.
 
@@ -104,8 +104,11 @@ class Checkpoints(UsageStore):
         is_limited = self._is_limited(entry)
         if is_reservation and not is_limited:  # The next commit counts it as daily spending.
             self._persistent.save_process_later(entry, self._engine.clock, is_binding=False)
+            self._engine.journal.flush()
             return
-        if is_reservation or (is_refund and is_limited):
+        if (is_reservation or is_refund) and is_limited and self._fits_redo_log(entry):
+            self._persistent.save_calls_later(entry, self._engine.clock)
+        elif is_reservation or (is_refund and is_limited):
             self._persistent.save_process_later(entry, self._engine.clock)
         else:
             self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
@@ -150,7 +153,19 @@ class Checkpoints(UsageStore):
         replica = self._replicas.get((entry.owner or entry).number)
         if replica is not None and replica.confirmed < replica.required:
             return False
-        return not self._is_limited(entry) or self._engine.commit()
+        if not self._is_limited(entry):
+            return True
+        is_recorded = self._fits_redo_log(entry) and self._persistent.record_calls()
+        return is_recorded or self._engine.commit()
+
+    def _fits_redo_log(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process's calls move no credits, and change no grant or replica."""
+        config, calls = entry.config, entry.calls
+        if self.is_member or calls is None or config.sandbox or entry.sandboxes.active:
+            return False
+        if calls.energy.is_paid or config.energy_max_uj is not None or entry.inference_premium:
+            return False
+        return config.account not in self._engine.economy.ledger.grants
 
     def before_start(self, config: ProcessConfig, prior: JobUsage) -> JobUsage:
         """Returns the usage that the cluster must store before a process is submitted."""

@@ -17,6 +17,7 @@ from maxwell.daemon.storage.recovery import lost_receipt_values
 from maxwell.engine.core.process_state import NODE_CRASH
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
+from maxwell.grants.job_names import unqualified_name
 from maxwell.receipts.cbor import encode
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.last_hash_lookup import last_statement_hash
@@ -72,6 +73,14 @@ BACKLOG_BYTES_MAX: Final = 64 << 20
 """Maximum database backlog while segment files are unwritable; overflow is logged as a gap."""
 OMITTED_EVENTS: Final = frozenset({"sample", "income", "output"})
 """High-volume events to omit; receipts, the database and process logs already cover them."""
+
+
+def with_short_name(fields: dict[str, object]) -> dict[str, object]:
+    """Returns an event's fields with the process named as its owner knows it."""
+    process = fields.get("process")
+    if isinstance(process, str) and (short := unqualified_name(process)) != process:
+        return fields | {"process": short, "qualified_name": process}
+    return fields
 
 
 class AuditLog(Accounting):
@@ -155,13 +164,14 @@ class AuditLog(Accounting):
 
     # Recording.
 
-    def event(self, name: str, fields: Mapping[str, object]) -> None:
-        """Writes an event."""
+    def event(self, name: str, *occurrences: Mapping[str, object]) -> None:
+        """Writes an event for each set of fields."""
         if name in OMITTED_EVENTS:
             return
-        line = event_line(name, self._clock.timestamp_ns(), fields).decode()
-        self._batch.lines.append(line)
-        self._bytes += len(line)
+        now_ns = self._clock.timestamp_ns()
+        lines = [event_line(name, now_ns, fields).decode() for fields in occurrences]
+        self._batch.lines += lines
+        self._bytes += sum(map(len, lines))
         self._changed()
         if self._bytes >= BATCH_BYTES:
             self._sign()

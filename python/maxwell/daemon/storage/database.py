@@ -26,7 +26,7 @@ from maxwell.errors import NodeError
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
     from maxwell.daemon.storage.disk_reserve import DiskReserve
@@ -177,6 +177,14 @@ class Table(Generic[K, T]):
         self._changed.pop(key, None)
         self._dropped.add(key)
         self._store.mark_changed(self)
+
+    def apply(self, changes: Mapping[K, T | None]) -> None:
+        """Stages several rows; None marks a deletion."""
+        for key, value in changes.items():
+            if value is None:
+                del self[key]
+            else:
+                self[key] = value
 
     def keep_smallest(self, count: int) -> None:
         """Deletes all but the `count` rows with the smallest integer values, without staging."""

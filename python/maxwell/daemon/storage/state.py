@@ -25,6 +25,7 @@ from maxwell.daemon.storage.checkpoints import (
     total_record,
 )
 from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
+from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.engine.core.vm_status import Continuation
@@ -41,6 +42,8 @@ from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Role
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.daemon.storage.backups import RollbackFence
     from maxwell.daemon.storage.database import Store
     from maxwell.engine.core.clock import RunClock
@@ -49,6 +52,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.market.double_entry import BalanceClass, Key
     from maxwell.market.ledger import Ledger
+    from maxwell.records.call_event import CallEvent
 
 COMMIT_INTERVAL_S: Final = 1.0
 """Interval between commits of running processes' spending."""
@@ -251,6 +255,15 @@ class PersistentState:
         self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)
         self.holdings: Final = store.table("holdings", Holding, is_binding=True)
         self.adopted: Final = store.table("adopted", bytes)
+        self.redo: Final = RedoLog(store)
+        self.call_events: Final[list[CallEvent]] = []
+        """The billing steps since the last commit or redo record."""
+        self.log_calls: Callable[[], None] = lambda: None
+        """Writes the billing steps that the audit log and the call logs lack."""
+        self._unrecorded: dict[int, ProcessEntry] = {}
+        """The processes for the next redo record."""
+        self._may_redo = True
+        """Whether redo records can describe all the calls since the last commit."""
         self._is_unsaved_binding = False
         self._unsaved: dict[int, tuple[ProcessEntry, RunClock]] = {}
         self._written_s = 0.0
@@ -265,6 +278,7 @@ class PersistentState:
         self.boot_table[SINGLETON_KEY] = boot_record
         self.fence.advance(boot_record, self.clock.now_s())
         self._stage_ledger()
+        self.redo.restart()
         self.store.commit()
 
     def track(self, process_table: ProcessTable, paid: PayoutHistorySource) -> None:
@@ -327,11 +341,40 @@ class PersistentState:
         """Includes a running process, as it is by then, in the next commit, but causes none."""
         self._unsaved[entry.number] = entry, clock
         self._is_unsaved_binding |= is_binding
+        self._may_redo = False
+
+    def save_calls_later(self, entry: ProcessEntry, clock: RunClock) -> None:
+        """Like `save_process_later`, for a change that a `RedoRecord` describes in full."""
+        self._unsaved[entry.number] = entry, clock
+        self._unrecorded[entry.number] = entry
+
+    def record_calls(self) -> bool:
+        """Makes the changes of `save_calls_later` durable; returns False if that takes a commit."""
+        if not self._may_redo or self._needs_commit:
+            return False
+        if self._unrecorded:
+            bills = {
+                number: (entry.models, entry.calls.reservations() if entry.calls else [])
+                for number, entry in self._unrecorded.items()
+            }
+            record = RedoRecord(bills, *self._stage_dollar_limits(), self.call_events)
+            self._needs_retry = not self.redo.append(record)
+            self._unrecorded.clear()
+            self.call_events.clear()
+        return not self._needs_retry
+
+    def prepare_messages(self) -> bool:
+        """Stores the calls of which clients may now learn; returns False if that takes a commit."""
+        if self._is_unsaved_binding and self._unsaved:
+            return False
+        if self._unrecorded and not self.record_calls():
+            return False
+        self.log_calls()
+        return True
 
     @property
-    def has_unsaved_processes(self) -> bool:
-        """Whether a commit must precede any message to clients; see `save_process_later`."""
-        return self._is_unsaved_binding and bool(self._unsaved)
+    def _needs_commit(self) -> bool:
+        return self._needs_retry or self.store.is_binding or self._ledger.is_binding
 
     def delete_process(self, entry: ProcessEntry) -> None:
         """Removes an exited process from the database at the next commit."""
@@ -345,8 +388,7 @@ class PersistentState:
             NodeError: see `Store.commit`.
         """
         now_s = self.store.clock.monotonic_s()
-        is_due = self._needs_retry or now_s - self._written_s >= COMMIT_INTERVAL_S
-        if not (force or is_due or self._ledger.is_binding or self.store.is_binding):
+        if not (force or self._needs_commit or now_s - self._written_s >= COMMIT_INTERVAL_S):
             return
         self._needs_retry = True
         self._stage_changes()
@@ -371,13 +413,19 @@ class PersistentState:
         if step_s := self._stored_clock.stage():
             self._ledger.grants.follow_step(step_s)
             self._ledger.daily_limits.follow_step(step_s)
-        self._stage_allowances()
+        self.allowances.apply(self._ledger.grants.take_changes())
+        self._stage_dollar_limits()
 
     def _stage_changes(self) -> None:
         """Stages all pending changes for the next commit."""
         for entry, clock in list(self._unsaved.values()):
             self.save_process(entry, now_ns=clock.elapsed_ns)
-        self._is_unsaved_binding = False
+        self._is_unsaved_binding, self._may_redo = False, True
+        self.log_calls()
+        self._unrecorded.clear()
+        self.call_events.clear()
+        if self.redo.used_bytes:
+            self.redo.restart()
         self._stage_ledger()
         for entry in self._process_table.unreaped:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
@@ -396,23 +444,13 @@ class PersistentState:
                 else:
                     self.results[result_name(reward, key)] = value
 
-    def _stage_allowances(self) -> None:
-        """Stages the usage of grants and dollar limits, to be committed with the balances."""
-        for name, allowance in self._ledger.grants.take_changes().items():
-            if allowance is None:
-                del self.allowances[name]
-            else:
-                self.allowances[name] = allowance
-        for name, spend in self._ledger.daily_limits.take_changes().items():
-            if spend is None:
-                del self.daily_spend[name]
-            else:
-                self.daily_spend[name] = spend
-        for name, total in self._ledger.batch_totals.take_changes().items():
-            if total is None:
-                del self.batch_totals[name]
-            else:
-                self.batch_totals[name] = total
+    def _stage_dollar_limits(
+        self,
+    ) -> tuple[dict[str, DailySpend | None], dict[str, TotalSpend | None]]:
+        """Stages and returns the changes to daily spending and to batches' totals."""
+        self.daily_spend.apply(daily := self._ledger.daily_limits.take_changes())
+        self.batch_totals.apply(totals := self._ledger.batch_totals.take_changes())
+        return daily, totals
 
     def _stage_lease(self, pid: int, balance: int | None) -> None:
         lease = self._ledger.open_lease(pid)

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit, NodeReading
     from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.core.receipt_hooks import Accounting
+    from maxwell.records.call_event import CallEvent
     from maxwell.records.ledger_types import Credits
     from maxwell.records.status_snapshot import NodeView
 
@@ -97,6 +98,12 @@ class Journal:
             _log.debug("%.3f s %s %s", t_ns / 1e9, name, fields.get("process", ""))
         if self._log is not None:
             self._log.write(name, t_ns, **fields)
+
+    def model_call(self, t_ns: int, event: CallEvent) -> None:
+        """Writes a billing step of a model call."""
+        self.event("model_call", t_ns, **event.fields())
+        if event.step.step == "reserved":
+            self.flush()  # The events must include the call even if this process is killed.
 
     def flush(self) -> None:
         """Flushes buffered events so that they survive if the run is killed."""

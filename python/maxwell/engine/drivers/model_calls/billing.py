@@ -28,9 +28,10 @@ from maxwell.gateway.engine.handle import Gateway
 from maxwell.gateway.shared.environment import without_keys
 from maxwell.market.payer_limits import LedgerLimits, PayerLimits, RemoteLimits
 from maxwell.observe.status_text import AWAITING_REPLIES
+from maxwell.records.call_event import CallEvent
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.limit_pairs import mismatch_warnings
-from maxwell.records.model_bill import OLD_PRICES_LABEL, Bill, total, with_blocker
+from maxwell.records.model_bill import OLD_PRICES_LABEL, total, with_blocker, worst_case
 from maxwell.records.overruns import overrun_text
 from maxwell.units import NS_PER_S
 
@@ -60,11 +61,6 @@ _FINISHING: Final = (
     "waiting for some conversations to finish before others continue, because the remaining funds "
     "may not cover them all"
 )
-_RARE_FIELDS: Final = (
-    "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
-    "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
-)  # fmt: skip
-"""The fields that events omit unless they are set."""
 
 
 class CallContext(PurseAccess, Protocol):
@@ -361,10 +357,11 @@ class ModelCalls(PurseOwner):
 
     def worst_case(self) -> tuple[ModelBill, ...]:
         """Returns the bill with each unfinished call charged its full reservation."""
-        bill = Bill(self._entry.models)
-        for step in self._in_flight.values():
-            bill.add_interrupted(step.call, step.amount)
-        return tuple(bill.models())
+        return worst_case(self._entry.models, self._in_flight.values())
+
+    def reservations(self) -> list[CallStep]:
+        """Returns the latest step of each call in flight."""
+        return list(self._in_flight.values())
 
     @property
     def is_conserved(self) -> bool:
@@ -456,10 +453,14 @@ class ModelCalls(PurseOwner):
         elif step.purse == 0 and step.step == "refused" and step.number:
             self._record_refusal(step)
         self._conversation_bills.add(step)
-        saved = self.gateway.conversations
+        saved, unix_ns = self.gateway.conversations, self.gateway.process.clock.wall_ns()
         # In microseconds, it is exact in JavaScript too.
-        saved.start_id = saved.start_id or self.gateway.process.clock.wall_ns() // 1_000
-        self._write_event(step)
+        saved.start_id = saved.start_id or unix_ns // 1_000
+        grant = entry.config.account if self._is_granted else ""
+        event = CallEvent(
+            entry.name, entry.number, unix_ns, step, saved.start_id, grant, self.energy.is_paid
+        )
+        self._context.journal.model_call(self._context.now_ns, event)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount
         if step.step == "refused" or not step.call.is_deferred:
@@ -570,34 +571,6 @@ class ModelCalls(PurseOwner):
     def _stop_soon(self) -> None:
         if self._stop_at_ns is None:
             self._stop_at_ns = self._context.now_ns + REFUSED_NS
-
-    def _write_event(self, step: CallStep) -> None:
-        fields = msgspec.structs.asdict(step.call) | msgspec.structs.asdict(step.amount)
-        del fields["used"], fields["traceparent"]
-        for name in _RARE_FIELDS:
-            if not fields[name]:
-                del fields[name]
-        if step.call.loop is not None:
-            fields["loop"] = msgspec.to_builtins(step.call.loop)
-        if step.overrun != NOTHING:
-            fields["overrun_uj"], fields["overrun_microusd"] = msgspec.structs.astuple(step.overrun)
-        if self._is_granted:
-            fields |= {"grant": self._entry.config.account, "in_receipts": True}
-        is_paid = self.energy.is_paid and step.step != "refused"
-        journal = self._context.journal
-        journal.event(
-            "model_call",
-            self._context.now_ns,
-            process=self._entry.name,
-            step=step.step,
-            number=step.number,
-            start_id=self.gateway.conversations.start_id,
-            paid_credits=(step.amount - step.overrun).energy_uj if is_paid else 0,
-            **fields,
-        )
-        if step.step == "reserved":
-            # The events must include the call even if this process is killed.
-            journal.flush()
 
 
 def open_calls(

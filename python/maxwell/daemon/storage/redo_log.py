@@ -1,0 +1,115 @@
+"""Makes model calls durable between two commits of the state database.
+
+A record takes one synchronous write to a preallocated file, where a commit rewrites a job's row and
+the audit log's open batch. The next commit includes all that the records say. It also stores a new
+generation, which makes them obsolete, so the file is then reused from its start.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+import msgspec
+
+from maxwell.api.state_dir import REDO_FILE
+from maxwell.errors import NodeError
+from maxwell.market.batch_totals import TotalSpend
+from maxwell.market.daily_limits import DailySpend
+from maxwell.records.call_event import CallEvent
+from maxwell.records.model_bill import CallStep, ModelBill
+from maxwell.util.durability import sync_path
+
+if TYPE_CHECKING:
+    from maxwell.daemon.storage.database import Store
+
+FILE_BYTES: Final = 1 << 20
+"""Holds about 500 calls. When it is full, the next call commits the database."""
+_PAGE_BYTES: Final = 4 << 10
+_HEADER: Final = struct.Struct(">QII")
+"""A record's generation, length and CRC-32."""
+
+
+class RedoRecord(msgspec.Struct, frozen=True, array_like=True):
+    """What model calls have changed since the previous record or commit."""
+
+    bills: dict[int, tuple[tuple[ModelBill, ...], list[CallStep]]]
+    """The settled calls and the reservations of each process, by its number."""
+    daily_spend: dict[str, DailySpend | None]
+    batch_totals: dict[str, TotalSpend | None]
+    events: list[CallEvent]
+
+
+class RedoLog:
+    """The records since the last commit of `store`. Only a node that appends any has the file."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._path = store.path.with_name(REDO_FILE)
+        self._generations = store.table("redo_generation", int)
+        self._generation = self._generations.get(0) or 0
+        self._encoder = msgspec.json.Encoder()
+        self._descriptor: int | None = None
+        self.used_bytes = 0
+
+    def read(self) -> list[RedoRecord]:
+        """Returns the records that the database lacks. A torn record was never acted on.
+
+        Raises:
+            NodeError: MX2008 if the file is unreadable.
+        """
+        try:
+            data = self._path.read_bytes()
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise NodeError(
+                f"failed to read {self._path}: {error.strerror}",
+                code="MX2008",
+                hint="check the disk and the file's permissions",
+            ) from error
+        records, offset = list[RedoRecord](), 0
+        while (start := offset + _HEADER.size) <= len(data):
+            generation, length, checksum = _HEADER.unpack_from(data, offset)
+            body, offset = data[start : start + length], start + length
+            if generation != self._generation or not body or crc32(body) != checksum:
+                break
+            records.append(msgspec.json.decode(body, type=RedoRecord))
+        return records
+
+    def append(self, record: RedoRecord) -> bool:
+        """Returns whether the record is on disk. If not, the caller must commit instead."""
+        body = self._encoder.encode(record)
+        data = _HEADER.pack(self._generation, len(body), crc32(body)) + body
+        offset, self.used_bytes = self.used_bytes, self.used_bytes + len(data)
+        if self.used_bytes > FILE_BYTES or self._store.is_disk_full:
+            return False
+        try:
+            if self._descriptor is None:
+                self._descriptor = self._create()
+            return os.pwrite(self._descriptor, data, offset) == len(data)
+        except OSError:
+            return False
+
+    def restart(self) -> None:
+        """Has the next commit make the records obsolete. Append nothing until it has succeeded."""
+        # A plain counter would repeat after a backup has been restored.
+        self._generation = max(self._generation + 1, self._store.clock.wall_ns())
+        self._generations[0], self.used_bytes = self._generation, 0
+
+    def close(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+    def _create(self) -> int:
+        """Fills the file, so that a record changes no metadata, and returns its descriptor."""
+        self._path.touch(0o600)
+        with self._path.open("wb", buffering=0) as file:
+            for _ in range(FILE_BYTES // _PAGE_BYTES):  # One write would be cached in large folios.
+                file.write(bytes(_PAGE_BYTES))
+            os.fsync(file.fileno())
+        sync_path(self._path.parent)
+        return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
