@@ -10,7 +10,6 @@ import subprocess
 
 import msgspec
 import pytest
-from aiohttp import web
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.funds.budget import Purse
@@ -19,7 +18,9 @@ from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from maxwell.gateway.worker.http_client.connection import ProviderConnection
 from maxwell.gateway.worker.parsing import large_requests
 from maxwell.gateway.worker.serving import connections, job_limits
+from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.job_server import JobServer
+from maxwell.gateway.worker.serving.request_parser import Request
 from maxwell.records.energy_cost_pair import NOTHING
 
 from .conftest import ThreadProcess
@@ -187,10 +188,8 @@ def test_large_bodies_are_never_decoded_in_the_gateway_process(provider, start, 
 def test_idle_job_holds_no_response_or_provider_connection(engine, monkeypatch):
     def held():
         gc.collect()
-        objects = gc.get_objects()
-        return {id(one) for one in objects if type(one) is ProviderConnection} | {
-            id(one) for one in objects if type(one) is web.Response and one.body
-        }
+        kinds = ProviderConnection, ClientResponse, Request
+        return {id(one) for one in gc.get_objects() if type(one) in kinds}
 
     monkeypatch.setattr("maxwell.gateway.worker.http_client.pool._KEEPALIVE_S", 0.001)
     before, job, connection = held(), engine.job(), engine.connect()

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+import time
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.worker.serving.connections import connection_of
-from maxwell.gateway.worker.serving.job_limits import is_disconnected
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
-
-    from aiohttp import web
+    from collections.abc import Callable
 
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.parsing.response_reader import StreamReader
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _DISCONNECT_POLL_S: Final = 0.2
 _POLLS_PER_TIMEOUT: Final = 120
@@ -33,9 +31,7 @@ def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
     return upstream.stops_billing and not has_fees
 
 
-async def close_when_abandoned(
-    request: web.BaseRequest, reply: Response, reader: StreamReader
-) -> None:
+async def close_when_abandoned(request: Request, reply: Response, reader: StreamReader) -> None:
     """Closes the provider's stream after the client's, unless only its usage remains."""
     await connection_of(request).lost.wait()
     await asyncio.sleep(_LAST_EVENTS_S)
@@ -43,29 +39,40 @@ async def close_when_abandoned(
         reply.close()
 
 
-@asynccontextmanager
-async def timeout_when_abandoned(
-    request: web.BaseRequest, timeout_s: float, silent_s: Callable[[], float]
-) -> AsyncGenerator[None]:
+class AbandonedTimeout:
     """Raises `TimeoutError` once the client has gone and the provider is silent for `timeout_s`.
 
-    A client that is still connected has a longer timeout, whether or not it announces one.
+    A client that is still connected has a longer timeout, whether or not it announces one. Unlike
+    `asyncio.timeout`, this needs no timer until then. Enter it in the request's own task.
     """
-    loop = asyncio.get_running_loop()
-    poll_s = timeout_s / _POLLS_PER_TIMEOUT or _DISCONNECT_POLL_S
-    ends_at = loop.time() + _REPLY_S_MAX
-    async with asyncio.timeout(None) as scope:
 
-        def check(again: Callable[..., None]) -> None:
-            # A closure that named itself would keep the request until the next full collection.
-            nonlocal timer
-            if (silent_s() >= timeout_s or loop.time() >= ends_at) and is_disconnected(request):
-                scope.reschedule(0)
-            else:
-                timer = loop.call_later(poll_s, again, again)
+    def __init__(self, request: Request, timeout_s: float, silent_s: Callable[[], float]) -> None:
+        self._connection, self._timeout_s, self._silent_s = request.writer, timeout_s, silent_s
+        self._started_s = time.monotonic()
+        self._timer: asyncio.TimerHandle | None = None
+        self._cancelled: asyncio.Task[None] | None = None
 
-        timer = loop.call_later(timeout_s + poll_s, check, check)
-        try:
-            yield
-        finally:
-            timer.cancel()
+    def __enter__(self) -> None:
+        self._connection.on_lost.append(self._check_later)
+        if self._connection.transport is None:
+            self._check_later()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._connection.on_lost.remove(self._check_later)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._cancelled and not self._cancelled.uncancel() and kind is asyncio.CancelledError:
+            raise TimeoutError
+
+    def _check_later(self) -> None:
+        poll_s = self._timeout_s / _POLLS_PER_TIMEOUT or _DISCONNECT_POLL_S
+        left_s = self._started_s + self._timeout_s - time.monotonic()
+        delay_s = left_s + poll_s if left_s > 0 else left_s % poll_s
+        self._timer = self._connection.loop.call_later(delay_s, self._check)
+
+    def _check(self) -> None:
+        if self._silent_s() < self._timeout_s and time.monotonic() < self._started_s + _REPLY_S_MAX:
+            self._check_later()
+        elif (task := self._connection.task) is not None:
+            self._cancelled = task
+            task.cancel()

@@ -19,12 +19,11 @@ from maxwell.units import NS_PER_S, format_duration
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from aiohttp import web
-
     from maxwell.gateway.shared.billing_ipc import Granted
     from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand
     from maxwell.gateway.worker.calls.call_demand import DemandEstimate
     from maxwell.gateway.worker.calls.waiting_client import WaitingClient
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.records.model_bill import CallRecord
 
 _WATCH_AFTER_S: Final = 0.05
@@ -57,7 +56,7 @@ class CallWait:
 
     def __init__(
         self,
-        request: web.BaseRequest,
+        request: Request,
         client: WaitingClient,
         estimate: DemandEstimate,
         wait_max_s: float,

@@ -23,16 +23,16 @@ from maxwell.gateway.worker.serving.http_helpers import (
 from maxwell.gateway.worker.serving.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.client_response import ClientResponse
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _UPLOAD_URL: Final = "X-Goog-Upload-URL"
 _CREATES: Final = re.compile(r"POST \S*/(?:conversations|files)")
 _ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)?")
 
 
-async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstream) -> web.Response:
+async def forward_free(request: Request, route: Route, upstream: Upstream) -> ClientResponse:
     """Forwards an unbilled request and, if it changes a stored conversation, tracks the size.
 
     Raises:
@@ -73,8 +73,8 @@ def _count_items(data: bytes) -> int | None:
 
 
 async def _send(
-    request: web.BaseRequest, route: Route, upstream: Upstream, data: bytes
-) -> tuple[web.Response, bytes]:
+    request: Request, route: Route, upstream: Upstream, data: bytes
+) -> tuple[ClientResponse, bytes]:
     try:
         response = await upstream.send(
             request, route.path, data, is_unversioned=route.is_unversioned
@@ -87,7 +87,8 @@ async def _send(
             headers = relayed.headers
             if _UPLOAD_URL in headers:
                 # Gemini clients continue a resumable upload at this URL, without a key header.
-                url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"
+                host = request.headers.get("Host", "localhost")
+                url = f"http://{host}/{route.key}/{route.provider}{route.path}"
                 headers[_UPLOAD_URL] = f"{url}?{headers[_UPLOAD_URL].partition('?')[2]}"
             return relayed, body
     except (ProviderError, TimeoutError) as error:

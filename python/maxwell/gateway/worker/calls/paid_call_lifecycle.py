@@ -8,15 +8,14 @@ from contextlib import closing, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.worker.calls.abandoned_calls import (
+    AbandonedTimeout,
     can_cancel,
     close_when_abandoned,
-    timeout_when_abandoned,
 )
 from maxwell.gateway.worker.calls.call_demand import DemandEstimate
 from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
@@ -42,6 +41,7 @@ from maxwell.gateway.worker.providers.rate_limit_signals import (
     read_counts,
     read_error,
 )
+from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 from maxwell.gateway.worker.serving.http_helpers import (
     client_headers,
@@ -53,8 +53,6 @@ from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.records.model_bill import CallRecord, is_local_server
 
 if TYPE_CHECKING:
-    from contextlib import AbstractAsyncContextManager
-
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.loops.conversations import ConversationCall
@@ -62,6 +60,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
     from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
 
 
@@ -82,7 +81,7 @@ class Call:
 
     def __init__(
         self,
-        request: web.BaseRequest,
+        request: Request,
         route: Route,
         parsed: ModelRequest,
         upstream: Upstream,
@@ -136,9 +135,7 @@ class Call:
         """How long the call has waited for the provider's next event."""
         return 0 if self._output is None else self._output.silent_s()
 
-    async def run(
-        self, purse: int, conversation: ConversationCall | None = None
-    ) -> web.StreamResponse:
+    async def run(self, purse: int, conversation: ConversationCall | None = None) -> ClientResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
 
         A request that the provider declines for now gives up its funds while it waits. So does a
@@ -172,7 +169,7 @@ class Call:
             error = upstream.redactor.body(refusal.body(self._protocol), is_error=True)
             return await self._waiting.fail(error)
 
-    async def _run_attempts(self, purse: int) -> web.StreamResponse:
+    async def _run_attempts(self, purse: int) -> ClientResponse:
         parsed, upstream, record, wait = self._parsed, self._upstream, self._record, self._wait
         may_try = can_repeat(self._api, parsed) and self._waiting.can_wait_for_trial
         may_try &= not (self._is_probe or is_local_server(record.energy_source))
@@ -203,12 +200,12 @@ class Call:
                 cut_tokens = self._body.limit or 0
                 wait.on_discarded()
 
-    async def _attempt(self) -> web.StreamResponse:
+    async def _attempt(self) -> ClientResponse:
         address = self._upstream.address
         try:
             if is_disconnected(self._request):
                 self._settle_unbilled()
-                return web.Response()
+                return ClientResponse()
             return await self._forward()
         except NotSent as error:
             self._on_error(Answer("unsent"), f"{address}: {error}", is_billed=False)
@@ -236,12 +233,12 @@ class Call:
             if not self._is_settled:
                 self._settle_unknown(failed=True)
 
-    async def _forward(self) -> web.StreamResponse:
+    async def _forward(self) -> ClientResponse:
         while True:
             self._is_sent = False
             data = await self._body.encode()
             if is_disconnected(self._request):
-                return web.Response()
+                return ClientResponse()
             self._estimate = CallEstimate(
                 self._api,
                 self._parsed,
@@ -255,7 +252,7 @@ class Call:
                 self._upstream, self._parsed
             )
             self._demand.on_sent()
-            async with self._timeout():
+            with self._timeout():
                 reply = await self._upstream.send(
                     self._request, self._path, data, is_extra=self._is_probe, is_paid=True
                 )
@@ -313,13 +310,13 @@ class Call:
             return self._estimate.output.is_visible  # The job has chosen not to wait.
         return not isinstance(error, MalformedHead)
 
-    def _timeout(self) -> AbstractAsyncContextManager[None]:
+    def _timeout(self) -> AbandonedTimeout:
         timeout_s = 0 if self._awaits_cancellable_stream else self._upstream.read_timeout_s
-        return timeout_when_abandoned(self._request, timeout_s, self._estimate.output.silent_s)
+        return AbandonedTimeout(self._request, timeout_s, self._estimate.output.silent_s)
 
     async def _read(self, reply: Response) -> bytes:
         try:
-            async with nullcontext() if reply.is_complete else self._timeout():
+            with nullcontext() if reply.is_complete else self._timeout():
                 return await read_response(reply)
         finally:
             if reply.status < 300:
@@ -329,7 +326,7 @@ class Call:
     async def _on_response_complete(self) -> None:
         """Lets a meter take its last reading before the call is settled."""
 
-    async def _respond(self, reply: Response, body: bytes) -> web.StreamResponse:
+    async def _respond(self, reply: Response, body: bytes) -> ClientResponse:
         await self._on_response_complete()
         state = StreamState()
         if reply.status < 300 or b'"usage' in body:
@@ -352,7 +349,7 @@ class Call:
             return await self._waiting.fail(redactor.body(body, is_error=True))
         return relayed_response(reply, body, redactor)
 
-    async def _stream(self, reply: Response) -> web.StreamResponse:
+    async def _stream(self, reply: Response) -> ClientResponse:
         """Forwards stream events as they arrive, and bills the call before the stream ends."""
         output, redactor = self._estimate.output, self._upstream.redactor
         client = self._waiting.begin(client_headers(reply, redactor), is_trial=self._body.is_trial)
@@ -361,7 +358,7 @@ class Call:
         if can_cancel(self._upstream, self._parsed):
             canceller = asyncio.create_task(close_when_abandoned(self._request, reply, reader))
         try:
-            async with self._timeout():
+            with self._timeout():
                 await self._relay_events(reply, client, reader)
         except (ProviderError, TimeoutError) as error:
             self._note_cut(reader.state)
@@ -450,14 +447,14 @@ class Call:
             self._answer = None
             self._budget_client.answered(self._reserved.number, answer)
 
-    async def _relay_audio(self, reply: Response) -> web.StreamResponse:
+    async def _relay_audio(self, reply: Response) -> ClientResponse:
         """Forwards audio as it arrives. It reports no usage, so the request determines the cost."""
         await self._settle_ended(StreamState(finished=True))
         headers = client_headers(reply, self._upstream.redactor)
-        client = ClientStream(self._request, web.StreamResponse(headers=headers))
+        client = ClientStream(self._request, ClientResponse(headers=headers))
         try:
             await client.open()
-            async with self._timeout():
+            with self._timeout():
                 async for chunk in reply.chunks():
                     await client.write(self._upstream.redactor.body(chunk))
                     if is_disconnected(self._request):

@@ -25,8 +25,6 @@ from maxwell.records.energy_cost_pair import NOTHING, Amount
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from aiohttp import web
-
     from maxwell.gateway.shared.billing_ipc import ReserveMode
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.calls.call_wait import CallWait
@@ -34,6 +32,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
     from maxwell.records.model_bill import CallRecord
 
@@ -111,7 +110,7 @@ class Reserver:
 
     def __init__(
         self,
-        request: web.BaseRequest,
+        request: Request,
         route: Route,
         parsed: ModelRequest,
         upstream: Upstream,

@@ -7,13 +7,13 @@ import math
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from aiohttp import HttpVersion11, web
-
 from maxwell.gateway.shared.providers import ANTHROPIC, BEDROCK, OLLAMA, OPENAI
+from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 from maxwell.gateway.worker.serving.client_timeouts import header_timeout_s, skips_interim_responses
 from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import hold_bytes, is_disconnected, release_bytes
+from maxwell.gateway.worker.serving.request_parser import HTTP_1_1, Request
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -32,7 +32,7 @@ class WaitingClient:
     get the headers of the stream, and then comments if their protocol has any.
     """
 
-    def __init__(self, request: web.BaseRequest, protocol: str) -> None:
+    def __init__(self, request: Request, protocol: str) -> None:
         self._request, self._protocol = request, protocol
         self._has_comments = protocol in {OPENAI, ANTHROPIC}
         self._stream: ClientStream | None = None
@@ -48,7 +48,7 @@ class WaitingClient:
     @cached_property
     def _takes_interim(self) -> bool:
         request = self._request
-        return request.version == HttpVersion11 and skips_interim_responses(request.headers)
+        return request.version == HTTP_1_1 and skips_interim_responses(request.headers)
 
     @property
     def is_open(self) -> bool:
@@ -83,7 +83,7 @@ class WaitingClient:
     def begin(self, headers: Mapping[str, str], *, is_trial: bool) -> ClientStream:
         """Starts to withhold a stream, and returns the stream to write to after `release`."""
         if self._stream is None or not self.is_open:
-            self._stream = ClientStream(self._request, web.StreamResponse(headers=headers))
+            self._stream = ClientStream(self._request, ClientResponse(headers=headers))
         self._is_trial = is_trial
         self.withhold(b"")
         return self._stream
@@ -114,7 +114,7 @@ class WaitingClient:
         await (opening or self._stream.open())
         return data
 
-    async def fail(self, error: bytes) -> web.StreamResponse:
+    async def fail(self, error: bytes) -> ClientResponse:
         """Ends a stream that `is_open` with an error, which can no longer have its own status."""
         assert self._stream is not None
         await self.release()

@@ -27,8 +27,7 @@ from maxwell.util.loopback_address import parse_loopback_address
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from aiohttp import web
-
+    from maxwell.gateway.worker.serving.client_response import ClientResponse
     from maxwell.records.model_bill import CallRecord
 
 POLL_INTERVAL_S: Final = 0.05
@@ -64,9 +63,7 @@ class MeteredCall(Call):
     def _is_metered(self) -> bool:
         return is_local_server(self._record.energy_source)
 
-    async def _run_metered(
-        self, work: Callable[[], Awaitable[web.StreamResponse]]
-    ) -> web.StreamResponse:
+    async def _run_metered(self, work: Callable[[], Awaitable[ClientResponse]]) -> ClientResponse:
         """Runs `work`, and cancels it if the client disconnects or cannot pay."""
         assert self._meter is not None
         try:
@@ -173,7 +170,7 @@ class ModelServerCall(MeteredCall):
     _gpus: ServerGpus | None = None
     _share: CallShare | None = None
 
-    async def _forward(self) -> web.StreamResponse:
+    async def _forward(self) -> ClientResponse:
         self._is_sent = False
         async with AsyncExitStack() as stack:
             try:

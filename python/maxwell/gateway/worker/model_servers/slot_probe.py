@@ -8,9 +8,8 @@ from maxwell.gateway.shared.providers import ANTHROPIC
 from maxwell.gateway.worker.parsing.json_values import as_count
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _TIMEOUT_S: Final = 2.0
 _SLOTS_MAX: Final = 4_096
@@ -24,7 +23,7 @@ def may_have_slots(upstream: Upstream, model: str) -> bool:
     return is_local or upstream.is_llama_cpp
 
 
-async def probe_slots(request: web.BaseRequest, upstream: Upstream) -> None:
+async def probe_slots(request: Request, upstream: Upstream) -> None:
     """Sets `upstream.slots`, unless llama.cpp is still loading its model."""
     async with upstream.lock("slots"):
         if upstream.slots is None:

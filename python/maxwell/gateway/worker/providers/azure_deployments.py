@@ -18,11 +18,11 @@ from maxwell.gateway.worker.pricing.prices import prices_from_tariff
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS, Route
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.parsing.json_values import Json
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.client_response import ClientResponse
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _INPUT_TOKENS: Final = 64
 _OUTPUT_TOKENS: Final = 16
@@ -37,13 +37,13 @@ _PROBE_RATES: Final = ModelRates(
 
 
 async def identify_deployment(
-    request: web.BaseRequest,
+    request: Request,
     route: Route,
     name: str,
     upstream: Upstream,
     budget_client: BudgetClient,
     purse: int,
-) -> web.StreamResponse | None:
+) -> ClientResponse | None:
     """Identifies the model behind an Azure deployment with no known price.
 
     Sends one minimal, billed request.

@@ -32,14 +32,13 @@ from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
 from maxwell.gateway.worker.serving.http_helpers import find_proxy, read_response, upstream_headers
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
     from maxwell.gateway.shared.billing_ipc import Provider
     from maxwell.gateway.worker.calls.stored_objects import StoredObjects
     from maxwell.gateway.worker.http_client.pool import UpstreamPool
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.parsing.json_values import Json
     from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, Tariff
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _MODELS_MAX: Final = 1_000
 _COST_HOSTS: Final = ("openrouter.ai", "api.x.ai")
@@ -193,7 +192,7 @@ class Upstream:
         # An unknown server may silently ignore either key.
         return [_NEW_KEY + _OLD_KEY, _OLD_KEY, _NEW_KEY]
 
-    def check_client(self, request: web.BaseRequest) -> str:
+    def check_client(self, request: Request) -> str:
         """Returns the region that the client has chosen, if the provider has regions.
 
         Raises:
@@ -205,7 +204,7 @@ class Upstream:
 
     async def send(
         self,
-        request: web.BaseRequest,
+        request: Request,
         path: str,
         data: bytes,
         *,
@@ -233,8 +232,7 @@ class Upstream:
             dropped.add("alt")
         base = self.address.removesuffix("/v1") if is_unversioned else self.address
         url = base + path.removeprefix(self._provider.replaced_prefix)
-        query = request.query.items() if "?" in request.raw_path else ()
-        params = [(name, value) for name, value in query if name not in dropped]
+        params = [(name, value) for name, value in request.query if name not in dropped]
         if self.name == BEDROCK:
             url, region, service = aws_signing.endpoint(self._provider, request.headers, path)
             # The signature covers the URL exactly as it is sent.
@@ -257,7 +255,7 @@ class Upstream:
             self.is_llama_cpp, self.slots = True, self.slots or None
         return response
 
-    async def get(self, request: web.BaseRequest, path: str, timeout_s: float) -> tuple[int, Json]:
+    async def get(self, request: Request, path: str, timeout_s: float) -> tuple[int, Json]:
         """Returns the status and the object at a path outside `/v1`; 0 if the request fails."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -270,7 +268,7 @@ class Upstream:
             return 0, {}
         return response.status, {} if is_large(data) else as_object(decode(data))
 
-    async def count_tokens(self, request: web.BaseRequest, path: str, body: bytes) -> int | None:
+    async def count_tokens(self, request: Request, path: str, body: bytes) -> int | None:
         """Calls a token-count endpoint; returns None if it is missing or fails."""
         if path in self._missing_paths:
             return None

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import resource
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
-from aiohttp import web
-
 from maxwell.gateway.shared.error_responses import Refusal
+from maxwell.gateway.worker.serving.client_connection import Connection, Handler
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Awaitable, Callable
+
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 JOB_CONNECTIONS_MAX: Final = 1_024
 """The official SDKs open at most 1,000 connections."""
@@ -26,8 +25,6 @@ _CONNECTION_DESCRIPTORS: Final = 2
 _ACCEPTS_MAX: Final = 16
 """Connections accepted from one listener before other work gets a turn."""
 _ACCEPT_RETRY_S: Final = 0.1
-_READ_BUFFER_BYTES: Final = 1 << 16
-_HANDOVER_BYTES_MAX: Final = 1 << 20
 
 
 class Abortable(Protocol):
@@ -61,135 +58,9 @@ class DescriptorPool:
         return self.free >= needed
 
 
-class Connection(web.RequestHandler):
-    """A client's connection, which counts against the limit of one group.
-
-    Args:
-        received: the bytes that another worker has already read from it.
-
-    Attributes:
-        is_writable: whether the client is connected, and keeps up with what is sent.
-    """
-
-    def __init__(
-        self, server: web.Server, group: ConnectionGroup, client: socket.socket, received: bytes
-    ) -> None:
-        super().__init__(
-            server,
-            loop=asyncio.get_running_loop(),
-            access_log=None,  # pyright: ignore[reportArgumentType] - None disables the log
-            read_bufsize=_READ_BUFFER_BYTES,
-            auto_decompress=False,  # `read_request` does it, and reports errors as providers do.
-        )
-        self.group = group
-        self.socket: Final = client
-        self.lost = asyncio.Event()
-        self.is_writable = True
-        self._stream: asyncio.Transport | None = None
-        self._is_aborted = False
-        self._response: web.StreamResponse | None = None
-        self._is_serving = False
-        self._unrouted: bytes | None = received
-        """The next request's bytes so far. None while this worker is serving one, or if unknown."""
-
-    @property
-    def is_aborted(self) -> bool:
-        """Whether the connection has been closed by force, or handed over."""
-        return self._is_aborted
-
-    @property
-    def can_hand_over(self) -> bool:
-        """Whether another process can continue, given the socket and `hand_over`'s bytes."""
-        stream = self._stream
-        if self._is_serving or self._unrouted is None or stream is None:
-            return False
-        return not stream.get_write_buffer_size()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        # aiohttp forgets a transport that it has closed, although unsent data keeps it open.
-        self._stream = self.transport
-        if self._is_aborted:
-            self.abort()
-        elif received := self._unrouted:
-            self._unrouted = b""
-            self.data_received(received)
-        elif not self.group.is_anonymous:
-            self.group.pool.idle[self] = None
-
-    def connection_lost(self, exc: BaseException | None) -> None:
-        self._stream = None
-        self.is_writable = False
-        self.lost.set()
-        self.group.discard(self)
-        super().connection_lost(exc)
-
-    def pause_writing(self) -> None:
-        self.is_writable = False
-        super().pause_writing()
-
-    def resume_writing(self) -> None:
-        self.is_writable = True
-        super().resume_writing()
-
-    def data_received(self, data: bytes) -> None:
-        self.group.pool.idle.pop(self, None)
-        if self._unrouted is not None:
-            fits = len(self._unrouted) + len(data) <= _HANDOVER_BYTES_MAX
-            self._unrouted = self._unrouted + data if fits else None
-        super().data_received(data)
-
-    def hand_over(self) -> tuple[socket.socket, bytes] | None:
-        """Stops serving, and returns the socket and the start of its next request, if it can."""
-        found = None
-        if self.can_hand_over and self._stream is not None and not self._stream.is_closing():
-            with suppress(OSError):  # Out of descriptors.
-                found = self._stream.get_extra_info("socket").dup(), self._unrouted or b""
-        self.abort()
-        return found
-
-    def keep_request(self) -> None:
-        """Records that this worker serves the current request."""
-        self._is_serving, self._unrouted = True, None
-
-    def begin_request(self) -> None:
-        """Keeps the connection from being closed as idle until the current task ends."""
-        task = asyncio.current_task()
-        assert task is not None
-        self.group.pool.idle.pop(self, None)
-        task.add_done_callback(self._end_request)
-
-    def end_with(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        """Frees the current request's response once it is written.
-
-        aiohttp would keep it until the connection's next request.
-        """
-        self._response = response
-        if not request.content.is_eof():
-            response.force_close()
-        elif not self._messages:  # Unless requests are pipelined, the next byte starts one.
-            self._unrouted = b""
-
-    def _end_request(self, _: object) -> None:
-        response, self._response = self._response, None
-        if isinstance(response, web.Response):
-            response.body = None
-        self._is_serving = False
-        if not (self._is_aborted or self._stream is None or self._stream.get_write_buffer_size()):
-            self.group.pool.idle[self] = None
-
-    def abort(self) -> None:
-        """Closes the connection and discards unsent data."""
-        self._is_aborted = True
-        self.group.discard(self)
-        if self._stream is not None:
-            self._stream.abort()
-
-
-def connection_of(request: web.BaseRequest) -> Connection:
+def connection_of(request: Request) -> Connection:
     """Returns the connection on which a request arrived."""
-    assert isinstance(request.protocol, Connection)
-    return request.protocol
+    return request.writer
 
 
 class ConnectionGroup:
@@ -202,18 +73,14 @@ class ConnectionGroup:
         self.is_anonymous = is_anonymous
         self._members: dict[Connection, None] = {}
         self._listener: socket.socket | None = None
-        self.server: web.Server | None = None
+        self.handler: Handler | None = None
         self._is_accepting = False
         self._opening: dict[asyncio.Task[None], None] = {}
 
-    def listen(
-        self,
-        listener: socket.socket,
-        handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
-    ) -> None:
+    def listen(self, listener: socket.socket, handler: Handler) -> None:
         """Takes over a listener and adds its connections to the group."""
         listener.setblocking(False)
-        self._listener, self.server = listener, web.Server(handler)
+        self._listener, self.handler = listener, handler
         self.pool.free -= 1
         self.pool.make_room(0)
         self._resume()
@@ -223,14 +90,12 @@ class ConnectionGroup:
         held = 0 if self.is_anonymous else len(self._members)
         return len(self._members) < self.limit and self.pool.make_room(held)
 
-    def take(
-        self, client: socket.socket, received: bytes, server: web.Server | None = None
-    ) -> None:
-        """Adds a connection. `server` defaults to that of the group's listener."""
-        if (server := server or self.server) is None:
+    def take(self, client: socket.socket, received: bytes, handler: Handler | None = None) -> None:
+        """Adds a connection. `handler` defaults to that of the group's listener."""
+        if (handler := handler or self.handler) is None:
             client.close()
             return
-        connection = Connection(server, self, client, received)
+        connection = Connection(handler, self, client, received)
         self._add(connection)
         task = asyncio.create_task(_open(connection, client))
         self._opening[task] = None

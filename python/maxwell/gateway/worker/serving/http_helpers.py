@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from aiohttp import web
 from multidict import CIMultiDict
 
 from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
+from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.job_limits import hold_bytes
 
 if TYPE_CHECKING:
@@ -23,11 +23,10 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 BODY_BYTES_MAX: Final = 64 << 20
 """Body size limit. Providers accept 32 to 50 MB."""
-_WRITE_BYTES_MAX: Final = 4 << 20
-"""Larger responses are written in pieces, so that they do not block the event loop."""
 _HOP_BY_HOP: Final = frozenset(
     {
         "connection",
@@ -100,13 +99,13 @@ def upstream_headers(
     return forwarded
 
 
-def traceparent(request: web.BaseRequest) -> str:
+def traceparent(request: Request) -> str:
     """Returns the request's W3C trace context; empty unless it has exactly one valid header."""
     match = _TRACEPARENT.fullmatch(",".join(request.headers.getall("traceparent", ())))
     return match[1] if match and not (match[2] and match[1].startswith("00")) else ""
 
 
-def conversation_name(request: web.BaseRequest) -> str:
+def conversation_name(request: Request) -> str:
     """Returns the name that a request gives its conversation, if any.
 
     Raises:
@@ -128,19 +127,21 @@ def client_headers(response: Response, redactor: KeyRedactor) -> CIMultiDict[str
     )
 
 
-async def read_request(request: web.BaseRequest) -> bytes:
+async def read_request(request: Request) -> bytes:
     """Reads the client's request body into memory, and decompresses it.
 
     Raises:
         Refusal: the body cannot be decoded or exceeds 64 MiB, or the job has too much data
             buffered.
     """
-    body = BytesIO()
+    body, received_bytes = BytesIO(), 0
     decoder = BodyDecoder(", ".join(request.headers.getall("Content-Encoding", ())))
-    while chunk := await request.content.readany():
+    while request.unread or not request.is_complete:
+        chunk = await request.writer.read(request)
+        received_bytes += len(chunk)
         for number, piece in enumerate(decoder.feed(chunk)):
             body.write(piece)
-            if max(body.tell(), request.content.total_bytes) > BODY_BYTES_MAX:
+            if max(body.tell(), received_bytes) > BODY_BYTES_MAX:
                 raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
             if not hold_bytes(len(piece), is_request=True):
                 raise Refusal(
@@ -170,25 +171,21 @@ async def read_response(response: Response) -> bytes:
     return body.getvalue()
 
 
-def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> web.Response:
+def relayed_response(response: Response, body: bytes, redactor: KeyRedactor) -> ClientResponse:
     """Builds the client's copy of a provider's response."""
     body = redactor.body(body, is_error=response.status >= 300)
-    content = BytesIO(body) if len(body) > _WRITE_BYTES_MAX else body
-    return web.Response(
-        status=response.status, body=content, headers=client_headers(response, redactor)
-    )
+    return ClientResponse(response.status, body, client_headers(response, redactor))
 
 
-def refusal_response(request: web.BaseRequest, refusal: Refusal, protocol: str) -> web.Response:
+def refusal_response(request: Request, refusal: Refusal, protocol: str) -> ClientResponse:
     """Builds an SDK-compatible error response that disables retries for permanent errors."""
     headers = {} if refusal.may_retry else {"x-should-retry": "false"}
     if wait_ms := refusal.retry_after_ms:
         headers = {"retry-after": str(-(-wait_ms // 1_000)), "retry-after-ms": str(wait_ms)}
     # Codex ignores that header and retries a 402, but not a 400.
     is_codex = request.headers.get("User-Agent", "").lower().startswith("codex")
-    return web.Response(
+    return ClientResponse(
         status=400 if is_codex and refusal.status == 402 else refusal.status,
         body=refusal.body(protocol),
-        content_type="application/json",
-        headers=headers,
+        headers=headers | {"Content-Type": "application/json"},
     )

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.gateway.worker.serving.turns import Share
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.turns import Turns
 
 REQUEST_BYTES_MAX: Final = 256 << 20
@@ -54,12 +53,10 @@ class JobLimits:
         self.offloading = asyncio.Lock()
         self._turns, self._share = turns, Share()
 
-    async def admit(self, task: asyncio.Task[object], size_bytes: int | None) -> None:
-        """Waits for the turn of the current task's request, and counts its bytes until it ends."""
-        buffers = _RequestBuffers(self)
-        _current.set(buffers)
-        task.add_done_callback(lambda _: buffers.add(-buffers.size_bytes))
-        await self._turns.wait(self._share, size_bytes or 0)
+    async def admit(self, size_bytes: int) -> None:
+        """Waits for the current request's turn, and counts its bytes until `release_request`."""
+        _current.set(_RequestBuffers(self))
+        await self._turns.wait(self._share, size_bytes)
 
 
 class _RequestBuffers:
@@ -81,18 +78,26 @@ def current_job() -> JobLimits:
     return _current.get().job
 
 
-def is_disconnected(request: web.BaseRequest) -> bool:
+def is_disconnected(request: Request) -> bool:
     """Returns whether the client has closed its connection."""
-    return request.transport is None or request.transport.is_closing()
+    transport = request.writer.transport
+    return transport is None or transport.is_closing()
 
 
 def hold_bytes(count: int, *, is_request: bool = False) -> bool:
     """Counts bytes that the current request has buffered; returns whether its job may hold them."""
-    _current.get().add(count)
-    job = current_job()
+    buffers = _current.get()
+    buffers.add(count)
+    job = buffers.job
     if is_request:
         return job.buffered_bytes <= min(REQUEST_BYTES_MAX, job.pool.free_bytes // 2)
     return job.buffered_bytes <= min(BUFFERED_BYTES_MAX, job.pool.free_bytes)
+
+
+def release_request() -> None:
+    """Stops counting any bytes of the current request."""
+    if (buffers := _current.get(None)) is not None and buffers.size_bytes:
+        buffers.add(-buffers.size_bytes)
 
 
 def release_bytes(count: int) -> None:

@@ -7,7 +7,6 @@ from contextlib import nullcontext, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.aws_settings import CREDENTIALS_PATH
@@ -31,6 +30,7 @@ from maxwell.gateway.worker.protocols.bedrock import Invoke, inspect_headers, re
 from maxwell.gateway.worker.providers.aws_signing import placeholder_credentials
 from maxwell.gateway.worker.providers.azure_deployments import identify_deployment
 from maxwell.gateway.worker.providers.upstream import Upstream
+from maxwell.gateway.worker.serving.client_response import ClientResponse, json_response
 from maxwell.gateway.worker.serving.connections import ConnectionGroup
 from maxwell.gateway.worker.serving.http_helpers import (
     conversation_name,
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.connections import DescriptorPool
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
     from maxwell.gateway.worker.serving.job_limits import BufferPool
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.turns import Turns
 
 _REASON_LENGTH_MAX: Final = 500
@@ -98,9 +99,9 @@ class JobServer:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
         return self._sub_budgets.find(key) is not None
 
-    async def handle(self, request: web.BaseRequest, route: Route, key: str) -> web.StreamResponse:
+    async def handle(self, request: Request, route: Route, key: str) -> ClientResponse:
         """Serves a request and converts rejections to provider-style error responses."""
-        task = asyncio.current_task()
+        task = request.writer.task
         assert task is not None
         if not (self._setup.is_confined or route.api or route.is_free):
             route = find_route(request.method, request.path, is_confined=False)
@@ -109,7 +110,7 @@ class JobServer:
             # A call outlives its connection if the client disconnects.
             if len(self._tasks) > (limit := self.connections.limit):
                 raise Refusal("busy", f"too many calls are in progress (maximum {limit:,})")
-            await self._limits.admit(task, request.content_length)
+            await self._limits.admit(request.content_length)
             return await self._dispatch(request, route, key)
         except Refusal as refusal:
             if upstream := self._upstreams.get(route.provider):
@@ -147,23 +148,19 @@ class JobServer:
             setup, self._budget_client, self._pool, self._tariff, openai, self._conversations
         )
 
-    async def _dispatch(
-        self, request: web.BaseRequest, route: Route, key: str
-    ) -> web.StreamResponse:
+    async def _dispatch(self, request: Request, route: Route, key: str) -> ClientResponse:
         account = self._sub_budgets.find(key)
         if account is None:
             raise invalid_key()  # The sub-budget was released while the request waited.
         if self._setup.transformers and self._transformers is None:
             self._transformers = self._open_transformers()
         if request.path == PATH and request.method == "POST":
-            return web.json_response(
-                await self._sub_budgets.split(key, await read_request(request))
-            )
+            return json_response(await self._sub_budgets.split(key, await read_request(request)))
         if request.path == PATH and request.method == "DELETE":
             self._sub_budgets.join(key)
-            return web.Response(status=204)
+            return ClientResponse(status=204)
         if (route.provider, route.path) == (BEDROCK, CREDENTIALS_PATH):
-            return web.json_response(placeholder_credentials(key))
+            return json_response(placeholder_credentials(key))
         if self._transformers is not None:
             response = await self._transformers.describe(request, route)
             if response is not None:
@@ -186,8 +183,8 @@ class JobServer:
             raise
 
     async def _call(
-        self, request: web.BaseRequest, route: Route, data: bytes, account: Account
-    ) -> web.StreamResponse:
+        self, request: Request, route: Route, data: bytes, account: Account
+    ) -> ClientResponse:
         name = "" if self._transformers is None else route.model or await requested_model(data)
         if route.api is None and self._registered_model(route, name) is None:
             endpoint = f"{request.method} {route.path[:200]}"
@@ -260,7 +257,7 @@ class JobServer:
         return None if self._transformers is None else self._transformers.served_name(route, name)
 
     async def _record_rejection(
-        self, request: web.BaseRequest, route: Route, data: bytes, refusal: Refusal
+        self, request: Request, route: Route, data: bytes, refusal: Refusal
     ) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
         name = ""

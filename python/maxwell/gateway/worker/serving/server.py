@@ -15,8 +15,6 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from aiohttp import web
-
 from maxwell.gateway.shared.billing_ipc import (
     NO_JOB,
     Close,
@@ -32,8 +30,8 @@ from maxwell.gateway.worker.http_client.pacing import StreamPoller
 from maxwell.gateway.worker.http_client.pool import IdleLimits
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
+from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.connections import (
-    Connection,
     ConnectionGroup,
     DescriptorPool,
     connection_of,
@@ -49,6 +47,8 @@ from maxwell.util.tls_context import provider_context
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Instruction
+    from maxwell.gateway.worker.serving.client_connection import Connection
+    from maxwell.gateway.worker.serving.request_parser import Request
 
 _UNIDENTIFIED_MAX: Final = 4_096
 """Requests with an unknown key that may wait for the engine, which can be suspended."""
@@ -87,7 +87,7 @@ class Server:
     async def serve(self, listener: socket.socket) -> None:
         """Serves until the engine disconnects."""
         # Other workers can hand over connections before this one listens.
-        self._anonymous.server = web.Server(partial(self._handle, None))
+        self._anonymous.handler = partial(self._handle, None)
         listening = asyncio.create_task(self._listen(listener))
         try:
             await self._channel.run(self._on_message)
@@ -166,12 +166,11 @@ class Server:
 
     # Requests.
 
-    async def _handle(self, owner: int | None, request: web.BaseRequest) -> web.StreamResponse:
+    async def _handle(self, owner: int | None, request: Request) -> ClientResponse:
         """Serves a request. `owner` is the job whose Unix socket received it, if any."""
         route = find_route(request.method, request.path)
         key = _gateway_key(request) or route.key
         connection = connection_of(request)
-        connection.begin_request()
         try:
             number = await self._find_job(key) if owner is None else owner
             if number not in self._jobs and number in self._prefixes and not connection.is_aborted:
@@ -179,7 +178,7 @@ class Server:
                     raise Refusal("busy", "the request must be sent on a new connection")
                 self._hand_over(number, connection)
             if connection.is_aborted:
-                return web.Response()  # It is not sent.
+                return ClientResponse()  # It is not sent.
             if (job := self._jobs.get(number)) is None or not job.accepts(key):
                 raise invalid_key()
             job.connections.adopt(connection)
@@ -189,9 +188,7 @@ class Server:
             return response
         finally:
             connection.keep_request()
-        response = await job.handle(request, route, key)
-        connection.end_with(request, response)
-        return response
+        return await job.handle(request, route, key)
 
     async def _find_job(self, key: str) -> int:
         prefix = job_prefix(key)
@@ -232,19 +229,18 @@ class Server:
     def _take_over(self, number: int, client: socket.socket, received: bytes) -> None:
         is_tcp = client.family != socket.AF_UNIX
         if (job := self._jobs.get(number)) is not None and job.connections.has_room():
-            job.connections.take(client, received, self._anonymous.server if is_tcp else None)
+            job.connections.take(client, received, self._anonymous.handler if is_tcp else None)
         elif is_tcp and self._anonymous.has_room():
             self._anonymous.take(client, received)
         else:
             client.close()
 
 
-def _gateway_key(request: web.BaseRequest) -> str:
+def _gateway_key(request: Request) -> str:
     """Extracts the gateway key from a request's authentication headers or query string."""
-    for name in (*KEY_HEADERS, ""):
-        for word in (
-            request.headers.get(name, "") if name else request.query.get("key", "")
-        ).split():
+    in_query = [value for name, value in request.query if name == "key"] if request.query else ()
+    for text in filter(None, (*map(request.headers.get, KEY_HEADERS), *in_query[:1])):
+        for word in text.split():
             if word.startswith(KEY_PREFIX):
                 return word
     return ""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.error_responses import Refusal
@@ -19,6 +17,7 @@ from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     TextDelta,
 )
 from maxwell.gateway.worker.parsing.model_request import ModelRequest
+from maxwell.gateway.worker.serving.client_response import ClientResponse, json_response
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 
 if TYPE_CHECKING:
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.model_servers.transformers.worker_pool import Worker, WorkerPool
     from maxwell.gateway.worker.parsing.json_values import Json
     from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
 
 _STREAM_HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-cache"}
@@ -42,7 +42,7 @@ class TransformerCall(MeteredCall):
 
     def __init__(
         self,
-        request: web.BaseRequest,
+        request: Request,
         route: Route,
         upstream: Upstream,
         budget_client: BudgetClient,
@@ -61,7 +61,7 @@ class TransformerCall(MeteredCall):
         self._validated = validated
         self._pool = pool
 
-    async def _forward(self) -> web.StreamResponse:
+    async def _forward(self) -> ClientResponse:
         try:
             self._meter = self._worker = await self._pool.take(self._model)
         except Refusal:
@@ -78,13 +78,13 @@ class TransformerCall(MeteredCall):
                 self._settle_unknown(failed=True)
             self._pool.release(self._worker)
 
-    async def _run_job(self) -> web.StreamResponse:
+    async def _run_job(self) -> ClientResponse:
         await self._worker.send(self._validated.job)
         if not isinstance(self._validated.job, ChatJob):
             return await self._embed()
         return await (self._stream_chat() if self._validated.is_stream else self._complete_chat())
 
-    async def _embed(self) -> web.Response:
+    async def _embed(self) -> ClientResponse:
         embeddings: list[Embedding] = []
         while isinstance(reply := await self._receive(), Embedding):
             embeddings.append(reply)
@@ -93,7 +93,7 @@ class TransformerCall(MeteredCall):
         body = responses.embedding_list(self._model, embeddings, reply, is_base64=is_base64)
         return json_response(body)
 
-    async def _complete_chat(self) -> web.Response:
+    async def _complete_chat(self) -> ClientResponse:
         texts: list[str] = []
         while isinstance(reply := await self._receive(), TextDelta):
             texts.append(reply.text)
@@ -101,11 +101,11 @@ class TransformerCall(MeteredCall):
         chat = responses.ChatResponses(self._model)
         return json_response(chat.completion("".join(texts), reply, self._usage()))
 
-    async def _stream_chat(self) -> web.StreamResponse:
+    async def _stream_chat(self) -> ClientResponse:
         chat = responses.ChatResponses(self._model)
         # Wait for the first token, so that an invalid prompt gets an HTTP error status.
         reply = await self._receive()
-        response = web.StreamResponse(headers=_STREAM_HEADERS)
+        response = ClientResponse(headers=_STREAM_HEADERS)
         client = self._client = ClientStream(self._request, response)
         await client.open()
         await client.write(chat.delta_event({"role": "assistant", "content": ""}))
@@ -141,8 +141,3 @@ class TransformerCall(MeteredCall):
 
     def _usage(self) -> Json:
         return responses.chat_usage(self._record.input_tokens, self._record.output_tokens)
-
-
-def json_response(body: Json) -> web.Response:
-    """Returns a JSON response in which bytes are encoded as base64."""
-    return web.Response(body=msgspec.json.encode(body), content_type="application/json")

@@ -7,15 +7,13 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from aiohttp import web
-
 from maxwell.gateway.shared.billing_ipc import Provider
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import OPENAI
 from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.model_servers.transformers import request_validation
-from maxwell.gateway.worker.model_servers.transformers.call import TransformerCall, json_response
+from maxwell.gateway.worker.model_servers.transformers.call import TransformerCall
 from maxwell.gateway.worker.model_servers.transformers.responses import model_object
 from maxwell.gateway.worker.model_servers.transformers.worker_pool import WorkerPool
 from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text, decode
@@ -24,6 +22,7 @@ from maxwell.gateway.worker.parsing.large_requests import request_object
 from maxwell.gateway.worker.parsing.offload import offload_if_large
 from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, metered_rates
 from maxwell.gateway.worker.providers.upstream import Upstream
+from maxwell.gateway.worker.serving.client_response import ClientResponse, json_response
 from maxwell.gateway.worker.serving.http_helpers import conversation_name
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.loops.conversations import Conversations
     from maxwell.gateway.worker.parsing.json_values import Json
     from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
+    from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
 
 _MODELS_PATH: Final = re.compile(r"(?:/v1)?/models(?:/(?P<name>.+))?")
@@ -83,7 +83,7 @@ class TransformerService:
         self._upstream.wait_max_s = setup.wait_max_s
         self._pool = WorkerPool()
 
-    async def describe(self, request: web.BaseRequest, route: Route) -> web.Response | None:
+    async def describe(self, request: Request, route: Route) -> ClientResponse | None:
         """Serves the model list or one registered model; returns None for any other request."""
         match = _MODELS_PATH.fullmatch(route.path)
         if route.provider != OPENAI or request.method != "GET" or match is None:
@@ -95,8 +95,8 @@ class TransformerService:
         return None if model is None else json_response(model_object(model))
 
     async def call(
-        self, request: web.BaseRequest, route: Route, name: str, data: bytes, purse: int
-    ) -> web.StreamResponse | None:
+        self, request: Request, route: Route, name: str, data: bytes, purse: int
+    ) -> ClientResponse | None:
         """Runs and bills a request; returns None if it is for another provider's model.
 
         `name` is the model that the request names, and `data` is its body.
@@ -129,7 +129,7 @@ class TransformerService:
             )
         async with self._pool.slot(is_proof=validated.job.proof is not None):
             if is_disconnected(request):
-                return web.Response()
+                return ClientResponse()
             call = TransformerCall(
                 request,
                 route,
@@ -161,7 +161,7 @@ class TransformerService:
             raise Refusal("model", f"model {name[:200]!r} is not served; use one of: {names}")
         return self._by_id.get(name)
 
-    async def _list_hosted(self, request: web.BaseRequest, route: Route) -> list[Json]:
+    async def _list_hosted(self, request: Request, route: Route) -> list[Json]:
         """Returns the provider's models, or none if it fails."""
         if self._openai is not None:
             with suppress(Refusal, TimeoutError):
