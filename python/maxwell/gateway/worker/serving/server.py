@@ -69,7 +69,7 @@ class Server:
             DescriptorPool(),
             StreamPoller(),
             IdleLimits(),
-            Turns(),
+            Turns(lambda: meter.idle_count),
         )
         self._anonymous = ConnectionGroup(self._shared.descriptors, is_anonymous=True)
         self._jobs: dict[int, JobServer] = {}

@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 from itertools import count
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 _UNIT_BYTES: Final = 1 << 16
 """A request costs one unit, and one more for this much of its body."""
@@ -28,11 +31,16 @@ class Turns:
     After a request has started, the next waits for one iteration of the event loop per unit. The
     calls in progress, which need many iterations, therefore do not wait for a backlog.
 
+    Args:
+        idle_count: changes when the loop has had nothing to run, which makes that wait needless.
+
     Attributes:
         longest_wait_s: the longest wait of a request since the caller last reset it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, idle_count: Callable[[], int] = lambda: 0) -> None:
+        self._idle_count = idle_count
+        self._started_at_count, self._started_units = -1, 0
         self._loop = asyncio.get_running_loop()
         self._queue: list[tuple[float, int, int, asyncio.Future[None]]] = []
         self._order = count()
@@ -48,9 +56,12 @@ class Turns:
         units = min(1 + size_bytes // _UNIT_BYTES, _UNITS_MAX)
         share.finish = max(share.finish, self._virtual_time) + units
         if not self._is_resting:
-            self._virtual_time = share.finish
-            self._rest(units)
-            return
+            if (idle_count := self._idle_count()) != self._started_at_count:
+                self._virtual_time = share.finish
+                self._started_at_count, self._started_units = idle_count, units
+                return
+            self._started_at_count = -1
+            self._rest(self._started_units)
         turn, since = self._loop.create_future(), self._loop.time()
         heapq.heappush(self._queue, (share.finish, next(self._order), units, turn))
         await turn
