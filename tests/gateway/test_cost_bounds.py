@@ -31,7 +31,7 @@ from .session import session
 )
 def test_prices_that_the_package_lacks(provider, region, model, usd):
     address = region and f"https://bedrock-runtime.{region}.amazonaws.com"
-    kinds, at = (["input_mtok"], ["output_mtok"]), datetime(2026, 12, 30, tzinfo=UTC)
+    kinds, at = (("input_mtok",), ("output_mtok",)), datetime(2026, 12, 30, tzinfo=UTC)
     rates = find_prices(model, address, provider).rates_microusd(kinds, 1, {}, at)
     assert rates == tuple(map(Decimal, usd.split()))
 

@@ -70,7 +70,7 @@ class BudgetClient:
         )
         wait.watch(lambda is_final: self._send(Withdraw(request_id, is_final)))
         try:
-            granted = await self._request(request, request_id)
+            granted = await self._channel.request(self._job, request, request_id)
         finally:
             wait.unwatch()
         self._unanswered.remove(request_id)
@@ -82,7 +82,9 @@ class BudgetClient:
     async def extend(self, number: int, most: Amount, least: Amount) -> Granted:
         """Requests more funds for a call in flight."""
         request_id = next(self._request_ids)
-        return await self._request(Extend(request_id, number, most, least), request_id)
+        return await self._channel.request(
+            self._job, Extend(request_id, number, most, least), request_id
+        )
 
     async def split(
         self,
@@ -93,7 +95,9 @@ class BudgetClient:
     ) -> Granted:
         """Requests a sub-budget: a share of the run's budget with a separate API key."""
         request_id = next(self._request_ids)
-        return await self._request(Split(request_id, purse, *ceilings, key, requires), request_id)
+        return await self._channel.request(
+            self._job, Split(request_id, purse, *ceilings, key, requires), request_id
+        )
 
     def answered(self, number: int, answer: Answer) -> None:
         """Reports what the start of a stream says about the provider's limits."""
@@ -133,9 +137,6 @@ class BudgetClient:
     def close(self) -> None:
         """Reports that all of the job's calls have ended."""
         self._send(Closed(list(self._unanswered)))
-
-    async def _request(self, message: ToOwner, request_id: int) -> Granted:
-        return await self._channel.request(self._job, message, request_id)
 
     def _send(self, message: ToOwner) -> None:
         self._channel.send(self._job, message)

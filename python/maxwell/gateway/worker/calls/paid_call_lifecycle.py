@@ -53,6 +53,8 @@ from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.records.model_bill import CallRecord, is_local_server
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.loops.conversations import ConversationCall
@@ -112,10 +114,9 @@ class Call:
         """Follows the response while the provider has the request."""
         self._is_sent = True
         """False while no provider can be working on the request."""
-
-        def terms_of(model: str | None) -> ModelRates:
-            return probe_terms or upstream.terms(model)
-
+        terms_of: Callable[[str | None], ModelRates] = (
+            upstream.terms if probe_terms is None else lambda _: probe_terms
+        )
         self._reserver = Reserver(request, route, parsed, upstream, terms_of)
         terms = terms_of(parsed.model)
         self._record = CallRecord(

@@ -49,7 +49,7 @@ _FALLBACK_MARGIN_PERCENT: Final = 35
 """Safety margin on token counts if a fallback model may use a different tokenizer."""
 
 
-class Reserved(NamedTuple):
+class Reserved(msgspec.Struct, frozen=True):
     """A granted reservation for one call.
 
     Attributes:
@@ -171,7 +171,7 @@ class Reserver:
             if allowance_tokens:
                 most += bound.allowance(allowance_tokens)
             room = None
-            if conversation is not None:
+            if conversation and (conversation.is_limited or conversation.state.refusal):
                 room = await _own_room(
                     conversation,
                     budget_client,
@@ -299,10 +299,12 @@ class Reserver:
     def _is_offered(self, value: str) -> bool:
         """Returns whether an account could default to a value of the request's open setting."""
         setting = self._parsed.open_setting
-        prices = (self._terms_of(model).prices for model in self._parsed.models)
-        return setting != "service_tier" or any(
-            one is not None and one.lists(setting, value, self.at) for one in prices
-        )
+        if setting != "service_tier":
+            return True
+        for model in self._parsed.models:
+            if (prices := self._terms_of(model).prices) and prices.lists(setting, value, self.at):
+                return True
+        return False
 
     async def _count_input(self) -> int | None:
         """Returns an upper bound on input tokens from the provider's token-count endpoint."""

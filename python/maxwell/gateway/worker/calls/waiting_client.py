@@ -101,6 +101,8 @@ class WaitingClient:
 
     def discard(self) -> None:
         """Drops what has been withheld."""
+        if self._stream is None:
+            return
         if self._timer is not None:
             self._timer.cancel()
         release_bytes(len(self._withheld))

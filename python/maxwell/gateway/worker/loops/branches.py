@@ -150,7 +150,10 @@ class Branches:
         branch.keys = ()
 
     def _newest(self, keys: Iterable[int]) -> Branch | None:
-        return next((next(reversed(self._index[key])) for key in keys if key in self._index), None)
+        for key in keys:
+            if key in self._index:
+                return next(reversed(self._index[key]))
+        return None
 
 
 def _place_keys(place: Place, name: str) -> list[int]:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING, Final, Self
 
 from msgspec.structs import replace
 
@@ -19,7 +19,7 @@ from maxwell.gateway.worker.loops.branches import Branch, Branches, failed_key
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
 
     from maxwell.gateway.shared.billing_ipc import Setup
     from maxwell.gateway.worker.calls.call_wait import CallWait
@@ -60,12 +60,12 @@ class Conversations:
                 self.branches.put(branch, state.keys)
         self._count = max(self._count, setup.last_conversation)
 
-    @contextmanager
-    def follow(self, step: Step | None, name: str = "") -> Generator[ConversationCall | None]:
-        """Yields a request's part in its conversation, for as long as its call lasts."""
+    def follow(
+        self, step: Step | None, name: str = ""
+    ) -> AbstractContextManager[ConversationCall | None]:
+        """Returns a request's part in its conversation, to enter while its call lasts."""
         if step is None and not name:
-            yield None
-            return
+            return nullcontext()
         retried = step and self.branches.find_retried(step, name)
         branch = retried or (step and self.branches.find_continued(step, name))
         state = self._named.get(name) if name else branch and branch.conversation
@@ -89,11 +89,7 @@ class Conversations:
                 f"{_title(state)} repeated {loop.steps} steps{tools} without new information, "
                 "which is the limit of --on-loop refuse"
             )
-        call = ConversationCall(self, branch, step)
-        try:
-            yield call
-        finally:
-            call.close()
+        return ConversationCall(self, branch, step)
 
 
 class ConversationCall:
@@ -106,6 +102,12 @@ class ConversationCall:
         self._position = branch.requests
         self._held_microusd = 0
         self._is_over = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def annotate(self, record: CallRecord) -> CallRecord:
         """Returns the call's record, with what is known before it is sent."""
@@ -173,9 +175,11 @@ class ConversationCall:
         return max(0, (self._job.limit_microusd or 0) - self.state.spent_microusd)
 
     def _set_held(self, microusd: int) -> None:
+        if microusd == self._held_microusd:
+            return
         change, self._held_microusd = microusd - self._held_microusd, microusd
         job, number = self._job, self.state.number
-        if change and (total := job.held_microusd.pop(number, 0) + change):
+        if total := job.held_microusd.pop(number, 0) + change:
             job.held_microusd[number] = total
         for waiter in job.waiters.pop(number, ()) if change < 0 else ():
             waiter.set()

@@ -9,7 +9,7 @@ from zlib import crc32
 
 import msgspec
 
-from maxwell.gateway.worker.loops.messages import encode, plain_text, tool_calls
+from maxwell.gateway.worker.loops.messages import ToolCall, encode, plain_text, tool_calls
 
 if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json
@@ -25,14 +25,14 @@ class ReplyDigest(msgspec.Struct):
     arguments: int = 0
     text: int = 0
 
-    def add(self, messages: list[Json]) -> list[str]:
-        """Takes in messages or parts of them, and returns the names of the tools that they call."""
-        calls = list(tool_calls(messages))
+    def add(self, messages: list[Json]) -> list[ToolCall]:
+        """Takes in messages or parts of them, and returns their tool calls."""
+        calls = tool_calls(messages)
         for call in calls:
             self.ids = _extended(self.ids, call.id)
             self.add_text(encode(call.arguments or ""), is_argument=True)
         self.add_text(plain_text(messages), is_argument=False)
-        return [call.name for call in calls]
+        return calls
 
     def add_text(self, text: str, *, is_argument: bool) -> None:
         if is_argument:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import string
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 SAMPLE_BYTES: Final = 2_048
 _EDGE_LENGTH: Final = 4_096
@@ -38,7 +40,7 @@ _CODEX_CHUNK: Final = re.compile(
     r'hunk(?: ID: \w+(?=\nWall time)|_id": ?"\w+", ?"wall_time_seconds": ?[\d.e-]+)'
 )
 """Codex gives the output of each command a random ID."""
-_DIGITS: Final = re.compile(r"\d+")
+_DIGITS: Final = re.compile(r"\d\d*")  # Unlike `\d+`, this lets the search skip ahead.
 _ERROR: Final = re.compile(r"\W{0,3}(?:Error\b|ERROR\b|error: |Traceback )")
 _HEAD_LENGTH: Final = 256
 """A failure is announced this close to the start, and a step counter this close to either end."""
@@ -82,7 +84,7 @@ _PROGRESS: Final = re.compile(r"done|complet|finish|progress|running|processing|
 _LETTER: Final = re.compile(r"[^\W\d]")
 
 
-class Fingerprint(NamedTuple):
+class Fingerprint(msgspec.Struct, frozen=True, gc=False):
     """An action or a result. Hashes are valid within the gateway process and its children.
 
     Attributes:
@@ -123,7 +125,8 @@ def of_result(text: str) -> Fingerprint:
     edges, id_count = _ID.subn(_mask_if_noise, edges) if may_have_id else (edges, 0)
     edges = _mask_call_ids(_mask_attempts(_TIME.sub("#", edges)))
     similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
-    return _fingerprint(edges, similar, middle)._replace(
+    return msgspec.structs.replace(
+        _fingerprint(edges, similar, middle),
         is_error=bool(_ERROR.match(text)),
         counters=counters,
         has_aside=has_aside,
@@ -193,7 +196,7 @@ def _mask_number(found: re.Match[str]) -> str:
 
 
 def _mask_attempts(text: str) -> str:
-    is_possible = any(part in text for part in ("ttempt", "try", "Try", "etries", "nonce"))
+    is_possible = any(map(text.__contains__, ("ttempt", "try", "Try", "etries", "nonce")))
     return _ATTEMPT.sub(r"\1", text) if is_possible else text
 
 

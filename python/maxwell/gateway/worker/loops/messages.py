@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.gateway.worker.parsing.json_values import Json, as_list, as_object, as_objects, as_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable
 
 _TOOLS_MAX: Final = 16
 _NAME_LENGTH_MAX: Final = 64
@@ -24,7 +25,7 @@ _DATA_KEYS: Final = frozenset({"json", "response"})
 """Hold a tool's own JSON, in which every key counts."""
 
 
-class ToolCall(NamedTuple):
+class ToolCall(msgspec.Struct, frozen=True):
     """A model's request to run a tool. `id` is empty in protocols that have none."""
 
     name: str
@@ -39,30 +40,37 @@ def is_from_model(message: Json) -> bool:
     return is_item or message.get("role") in ("assistant", "model")
 
 
-def tool_calls(messages: Iterable[Json]) -> Iterator[ToolCall]:
-    """Yields the calls in messages, content blocks or stream deltas."""
+def tool_calls(messages: Iterable[Json]) -> list[ToolCall]:
+    """Returns the calls in messages, content blocks or stream deltas."""
+    calls: list[ToolCall] = []
     for message in messages:
         for call in as_objects(message.get("tool_calls")):
-            yield _tool_call(call | as_object(call.get("function") or call.get("custom")))
+            function = as_object(call.get("function") or call.get("custom"))
+            calls.append(_tool_call(call | function))
         for block in (message, *as_objects(_content(message))):
-            kind = as_text(block.get("type"))
-            if kind.endswith(("tool_use", "_call")):
-                yield _tool_call({"name": kind.removesuffix("_call")} | block)
-            yield from (_tool_call(as_object(block[key])) for key in _CALL_KEYS if block.get(key))
+            kind = block.get("type")
+            if isinstance(kind, str) and kind.endswith(("tool_use", "_call")):
+                calls.append(_tool_call({"name": kind.removesuffix("_call")} | block))
+            calls += map(_tool_call, map(as_object, filter(None, map(block.get, _CALL_KEYS))))
+    return calls
 
 
 def tool_names(names: Iterable[str]) -> tuple[str, ...]:
     """Returns a bounded number of names, shortened and safe to print."""
-    kept = [name[:_NAME_LENGTH_MAX] for name in names if name][:_TOOLS_MAX]
-    return tuple("".join(char if char.isprintable() else "?" for char in name) for name in kept)
+    return tuple(map(_printable, islice(filter(None, names), _TOOLS_MAX)))
 
 
-def action_text(messages: list[Json]) -> str:
+def _printable(name: str) -> str:
+    name = name[:_NAME_LENGTH_MAX]
+    return name if name.isprintable() else "".join(c if c.isprintable() else "?" for c in name)
+
+
+def action_text(messages: list[Json], calls: list[ToolCall]) -> str:
     """Returns what the model did: its tool calls, or else its code blocks, or else its text.
 
     A model that repeats an action often rephrases the explanation, so that is left out.
     """
-    if calls := list(tool_calls(messages)):
+    if calls:
         return "\n".join(f"{call.name} {encode(call.arguments)}" for call in calls)
     text = plain_text(messages)
     return "\n".join(text.split("```")[1:-1:2]) or text
@@ -70,13 +78,14 @@ def action_text(messages: list[Json]) -> str:
 
 def plain_text(messages: list[Json]) -> str:
     """Returns what the model wrote, without its reasoning and tool calls."""
-    return "\n".join(
-        as_text(block) or as_text(as_object(block).get("text"))
-        for message in messages
-        if message.get("type") != "reasoning"
-        for block in as_list(_content(message))
-        if not as_object(block).get("thought")
-    )
+    texts: list[str] = []
+    for message in messages:
+        for block in () if message.get("type") == "reasoning" else as_list(_content(message)):
+            if isinstance(block, str):
+                texts.append(block)
+            elif not (fields := as_object(block)).get("thought"):
+                texts.append(as_text(fields.get("text")))
+    return "\n".join(texts)
 
 
 def content_text(messages: list[Json]) -> str:
@@ -89,22 +98,24 @@ def _content(message: Json) -> object:
 
 
 def _tool_call(call: Json) -> ToolCall:
-    arguments = next((call[key] for key in _ARGUMENT_KEYS if key in call), "")
+    arguments = next(map(call.get, filter(call.__contains__, _ARGUMENT_KEYS)), "")
     identifier = call.get("call_id") or call.get("id") or call.get("toolUseId")
     return ToolCall(as_text(call.get("name")), arguments, as_text(identifier))
 
 
-def _strings(value: object, depth: int) -> Iterator[str]:
+def _strings(value: object, depth: int) -> list[str]:
+    texts: list[str] = []
     for item in as_list(value):
         fields = as_object(item)
         if not fields or depth == _DEPTH_MAX:
-            yield encode(item)
+            texts.append(encode(item))
             continue
         for key, inner in fields.items():
             if key in _DATA_KEYS:
-                yield encode(inner)
+                texts.append(encode(inner))
             elif key not in _ENVELOPE_KEYS:
-                yield from _strings(inner, depth + 1)
+                texts += [inner] if isinstance(inner, str) else _strings(inner, depth + 1)
+    return texts
 
 
 def encode(value: object) -> str:

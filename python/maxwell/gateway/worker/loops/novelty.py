@@ -6,6 +6,8 @@ import zlib
 from array import array
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from maxwell.gateway.worker.loops.fingerprints import SAMPLE_BYTES, failure_hash
 
 if TYPE_CHECKING:
@@ -47,8 +49,10 @@ class RecentSteps:
         """Measures a step and remembers it."""
         known = self._hashes
         if progress := self._progress(action, result):
-            result = result._replace(
-                exact=hash((result.exact, progress)), similar=hash((result.similar, progress))
+            result = replace(
+                result,
+                exact=hash((result.exact, progress)),
+                similar=hash((result.similar, progress)),
             )
         exact, similar = hash((action.exact, result.exact)), hash((action.similar, result.similar))
         bits = sum(self._add_text(part) for part in (action, result) if part.exact not in known)

@@ -53,8 +53,8 @@ class Reply(msgspec.Struct):
             self._read_whole(response, as_objects(response["output"]))
         elif kind == "response.output_item.done":
             return  # The item was read when it was added.
-        elif names := self.digest.add(_messages(event)):
-            self.tools = tool_names((*self.tools, *names))
+        elif calls := self.digest.add(_messages(event)):
+            self.tools = tool_names((*self.tools, *(call.name for call in calls)))
 
     def stored_action(self) -> Fingerprint:
         """Returns the action, which a request that continues from `id` does not repeat."""
@@ -64,8 +64,9 @@ class Reply(msgspec.Struct):
     def _read_whole(self, response: Json, messages: list[Json]) -> None:
         self.id = _id_of(response)
         self.digest = ReplyDigest()
-        self.tools = tool_names(self.digest.add(messages))
-        self.action = of_action(action_text(messages))
+        calls = self.digest.add(messages)
+        self.tools = tool_names(call.name for call in calls) if calls else ()
+        self.action = of_action(action_text(messages, calls))
 
     def _append(self, text: str) -> None:
         if len(self.streamed) + len(text) <= _STREAMED_LENGTH_MAX and not self.overflow:

@@ -5,8 +5,9 @@ Only the first message and the last two steps are read, however long the history
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from maxwell.gateway.worker.loops.digests import ReplyDigest
 from maxwell.gateway.worker.loops.fingerprints import Fingerprint, of_action, of_result
@@ -20,14 +21,13 @@ from maxwell.gateway.worker.loops.messages import (
 from maxwell.gateway.worker.parsing.json_values import Json, as_list, as_object, as_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from maxwell.gateway.worker.parsing.request_history import EncodedHistory
 
 _OPERATIONS: Final = frozenset({"chat", "generate_content"})
 _MESSAGES_MAX: Final = 256
 """The most messages that are read as one action or one result."""
 _EDGE_LENGTH: Final = 2_048
+_NO_RESULT: Final = of_result("")
 
 
 class Place(NamedTuple):
@@ -46,7 +46,7 @@ class Place(NamedTuple):
     result: int
 
 
-class Step(NamedTuple):
+class Step(msgspec.Struct, frozen=True):
     """The latest step of a request.
 
     Attributes:
@@ -69,9 +69,10 @@ class Step(NamedTuple):
     marks: tuple[int, ...]
 
 
-class _Span(NamedTuple):
+class _Span(msgspec.Struct):
     place: Place
     action: list[Json]
+    action_text: str
     result: str
 
 
@@ -92,8 +93,16 @@ class _History:
             )
         return self._decoded[index]
 
-    def objects(self, start: int, end: int) -> Iterator[Json]:
-        return filter(None, map(self.message, range(start, min(end, self.length))))
+    def objects(self, start: int, end: int) -> list[Json]:
+        return list(filter(None, map(self.message, range(start, end))))
+
+    def opening(self) -> list[Json]:
+        """Returns the first message after the system prompt, if there is one."""
+        for index in range(min(8, self.length)):
+            message = self.message(index)
+            if message and message.get("role") not in ("system", "developer"):
+                return [message]
+        return []
 
 
 def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = None) -> Step | None:
@@ -102,8 +111,7 @@ def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = Non
     if operation not in _OPERATIONS or not messages:
         return None
     history = _History(messages, encoded)
-    openings = (m for m in history.objects(0, 8) if m.get("role") not in ("system", "developer"))
-    opening = _hash(content_text(list(islice(openings, 1))))
+    opening = _hash(content_text(history.opening()))
     # A request may end with the start of the reply that it wants.
     end = _run_start(history, history.length, from_model=True) or history.length
     last = _span(history, end, opening)
@@ -112,29 +120,26 @@ def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = Non
     reference = named or as_text(
         body.get("previous_response_id") or as_object(body.get("thread")).get("previous_message_id")
     )
-    digest = ReplyDigest()
-    tools = tool_names(digest.add(last.action))
-    return Step(
-        last.place,
-        previous,
-        hash(reference),
-        bool(named),
-        tools,
-        of_action(action_text(last.action)) if last.action else None,
-        # An opening prompt is often long, and is not the result of an action.
-        of_result(last.result if last.action or reference else ""),
-        digest.marks(),
-    )
+    action, tools, marks = None, (), ()
+    if last.action:
+        digest = ReplyDigest()
+        tools = tool_names(call.name for call in digest.add(last.action))
+        action, marks = of_action(last.action_text), digest.marks()
+    # An opening prompt is often long, and is not the result of an action.
+    result = of_result(last.result) if last.action or reference else _NO_RESULT
+    return Step(last.place, previous, hash(reference), bool(named), tools, action, result, marks)
 
 
 def _span(history: _History, end: int, opening: int) -> _Span:
     middle = _run_start(history, end, from_model=False)
     start = _run_start(history, middle, from_model=True)
-    action = list(history.objects(start, middle))
-    result = content_text(list(history.objects(middle, end)))
-    identifiers = [call.id for call in tool_calls(action)]
-    identity = hash((_hash(action_text(action)), *identifiers)) if action else 0
-    return _Span(Place(opening, start, identity, _hash(result)), action, result)
+    result = content_text(history.objects(middle, end)) if end else ""
+    text, identity = "", 0
+    if action := history.objects(start, middle) if middle else []:
+        calls = tool_calls(action)
+        text = action_text(action, calls)
+        identity = hash((_hash(text), *(call.id for call in calls)))
+    return _Span(Place(opening, start, identity, _hash(result)), action, text, result)
 
 
 def _run_start(history: _History, end: int, *, from_model: bool) -> int:

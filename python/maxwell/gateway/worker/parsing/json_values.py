@@ -1,8 +1,11 @@
 """Accessors for untrusted JSON: a value of the wrong type reads as empty."""
 
+# `cast` is a function call, which would double the cost of the accessors.
+# pyright: reportUnknownVariableType=false
+
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -42,19 +45,21 @@ def decode(data: bytes) -> object:
 
 def as_object(value: object) -> Json:
     """Returns `value` if it is a JSON object, otherwise an empty dict."""
-    return cast("Json", value) if isinstance(value, dict) else {}
+    return value if isinstance(value, dict) else {}
 
 
 def as_list(value: object) -> list[object]:
     """Returns the items of an array; a single value counts as one item."""
     if value is None:
         return []
-    return cast("list[object]", value) if isinstance(value, list) else [value]
+    return value if isinstance(value, list) else [value]
 
 
 def as_objects(value: object) -> list[Json]:
     """Returns the objects among `as_list(value)`."""
-    return [cast("Json", item) for item in as_list(value) if isinstance(item, dict)]
+    if isinstance(value, list):
+        return [item for item in value if isinstance(item, dict)]
+    return [value] if isinstance(value, dict) else []
 
 
 def as_text(value: object) -> str:
@@ -69,4 +74,4 @@ def as_count(value: object) -> int:
 
 def texts_of(source: Json, *keys: str) -> dict[str, str]:
     """Selects the keys that have a non-empty string value."""
-    return {key: source[key] for key in keys if as_text(source.get(key))}
+    return {key: source[key] for key in keys if key in source and as_text(source[key])}

@@ -7,7 +7,7 @@ files and input stored at the provider are bounded separately.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -43,7 +43,7 @@ _LONE_SURROGATE: Final = re.compile(rb"\\u[dD][89a-fA-F]")
 _LONG_WORD: Final = re.compile(rb"(?<![\w+/=-])[\w+/=-]{256,}")
 
 
-class Attempt(NamedTuple):
+class Attempt(msgspec.Struct, frozen=True):
     """An extra billable pass over a request's input, by a fallback model or to summarize it.
 
     Attributes:
@@ -136,6 +136,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     @property
     def models(self) -> list[str]:
         """Every model that the request names."""
+        if not self.attempts:
+            return [self.model]
         return [self.model, *(a.model for a in self.attempts if a.model is not None)]
 
     def searches_allowed(self, output_limit: int) -> int | None:
@@ -201,7 +203,7 @@ def parse_request(
     request.has_unstreamed_output |= bool(request.attempts)
     if len(request.attempts) > _ATTEMPTS_MAX:
         raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
-    if any(len(name) > NAME_LENGTH_MAX for name in request.models):
+    if max(map(len, request.models)) > NAME_LENGTH_MAX:
         raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
     return request
 

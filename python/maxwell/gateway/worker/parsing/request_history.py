@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json
 
 _SCANNED_COMPLEXITY_MAX: Final = 10 * INLINE_COMPLEXITY_MAX
+_SEARCHED_BYTES: Final = 64
+"""Preparing a search for a long text takes longer than decoding it."""
 
 
 class EncodedHistory:
@@ -71,7 +73,8 @@ class EncodedHistory:
         """Encodes another part of the request, in the request's own memory if it is the same."""
         text = msgspec.json.encode(value)
         for start, end in ((0, self._bounds[0]), (self._bounds[-1], len(self._request))):
-            if (found := self._request.find(text, start, end)) >= 0:
+            found = self._request.find(text[:_SEARCHED_BYTES], start, end)
+            if found >= 0 and self._request.startswith(text, found):
                 return msgspec.Raw(self._data[found : found + len(text)])
         return msgspec.Raw(text)
 
@@ -83,16 +86,19 @@ class EncodedHistory:
         Raises:
             msgspec.DecodeError: a number is out of range.
         """
-        texts, start = list[tuple[memoryview, bool]](), 0
+        messages: list[object] = []
+        notable: dict[int, memoryview] = {}
+        start = 0
         for end, is_notable in self._runs:
-            texts.append((self.text(start, end), is_notable))
-            start = end
-        notable = b",".join(text for text, is_notable in texts if is_notable)
+            text, start = self.text(start, end), end
+            if is_notable:
+                notable[len(messages)] = text
+            messages.append(msgspec.Raw(text))
         before, after = self._data[: self._bounds[0]], self._data[self._bounds[-1] :]
-        body = msgspec.json.decode(b"".join((before, notable, after)))
-        encoded, values = msgspec.json.encode(body), iter(body[self.key])
-        body[self.key] = [
-            next(values) if is_notable else msgspec.Raw(text) for text, is_notable in texts
-        ]
+        body = msgspec.json.decode(b"".join((before, b",".join(notable.values()), after)))
+        encoded = msgspec.json.encode(body)
+        for index, message in zip(notable, body[self.key], strict=True):
+            messages[index] = message
+        body[self.key] = messages
         # Each undecoded message counts with a comma, which the first of all does not have.
         return body, encoded, self._undecoded_bytes - (not notable)

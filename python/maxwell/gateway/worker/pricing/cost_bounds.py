@@ -5,24 +5,27 @@ from __future__ import annotations
 from bisect import bisect_right
 from decimal import Decimal
 from math import ceil
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from maxwell.gateway.worker.parsing.model_request import Attempt, ModelRequest
+from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
 from maxwell.records.energy_cost_pair import Amount
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
 
 SHORTEST_TOKENS: Final = 256
 """Minimum output token limit, excluding thinking. A call that cannot afford it is rejected."""
 DEFAULT_OUTPUT_MAX: Final = 128_000
 """Output token limit to assume if neither the request nor the model specifies one."""
+_FREE: Final = Decimal(0)
 
 
-class _Pass(NamedTuple):
+class _Pass(msgspec.Struct):
     terms: ModelRates
     input_tokens: int
     output_floor: int
@@ -67,6 +70,7 @@ class CostBound:
         requested = request.output_tokens if has_limit else 0
         if requested is None:
             requested = terms_of(request.model).output_max or DEFAULT_OUTPUT_MAX
+        self.longest = 0
         kinds = request.input_kinds, request.output_kinds
         for attempt in (
             Attempt(request.model, output_floor=request.output_floor),
@@ -81,17 +85,19 @@ class CostBound:
             total = (
                 search.input_tokens(search.uses, input_count, output[1]) if search else input_count
             )
-            rates, fee = [(Decimal(0), Decimal(0))], Decimal(0)
+            input_cost = token_cost = fee = _FREE
             if terms.prices is not None:
                 speed = {"speed": attempt.speed} if attempt.speed else {}
-                rates = [terms.prices.rates_microusd(kinds, total, c | speed, at) for c in contexts]
+                for context in contexts:
+                    read, written = terms.prices.rates_microusd(kinds, total, context | speed, at)
+                    input_cost, token_cost = max(input_cost, read), max(token_cost, written)
                 if search is not None:
                     fee = terms.prices.search_microusd(at, is_preview=search.is_preview)
-            highest = max(rate[0] for rate in rates), max(rate[1] for rate in rates)
+            searched = input_cost / max(1, total) if search else _FREE
             self._passes.append(
-                _Pass(terms, input_count, *output, *highest, fee, highest[0] / max(1, total))
+                _Pass(terms, input_count, *output, input_cost, token_cost, fee, searched)
             )
-        self.longest = max(entry.output_max for entry in self._passes)
+            self.longest = max(self.longest, output[1])
         self.shortest = min(self.longest, request.thinking_tokens + SHORTEST_TOKENS)
 
     def amount(self, output_tokens: int, searches: int | None = None) -> Amount:
@@ -102,7 +108,7 @@ class CostBound:
         """
         if (known := self._amounts.get((output_tokens, searches))) is not None:
             return known
-        energy_uj, cost = 0, Decimal(0)
+        energy_uj, cost = 0, _FREE
         for entry in self._passes:
             output_count = (
                 max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
@@ -131,6 +137,8 @@ class CostBound:
 
     def affordable(self, funds: Amount) -> int:
         """Returns the highest output token limit that `funds` cover, but at least `shortest`."""
+        if funds == self.amount(self.longest):
+            return self.longest
 
         def exceeds(tokens: int) -> bool:
             needed = self.amount(tokens)

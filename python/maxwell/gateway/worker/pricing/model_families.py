@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 _OUTPUT_MAX: Final = (
@@ -40,6 +41,7 @@ def find_output_max(model: str) -> int | None:
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
 
 
+@lru_cache(256)
 def may_reason(model: str, *, is_turned_off: bool) -> bool:
     """Returns whether a model may generate billed tokens that it does not stream.
 

@@ -113,6 +113,8 @@ class Tariff:
         Raises:
             Refusal: a price is missing. The message shows the tariff file line to add.
         """
+        if terms.prices is not None and not context:
+            return
         shown = model[:NAME_LENGTH_MAX].replace("\\", "\\\\").replace('"', '\\"')
         if terms.prices is not None:
             if tiers := terms.prices.unpriced_tiers(context, datetime.now(UTC)):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from decimal import Decimal
+from functools import partial
 from math import prod
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
+import msgspec
 from genai_prices import Usage
 from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice, PriceVariant, TieredPrices
 
@@ -13,7 +16,7 @@ from maxwell.gateway.worker.pricing.surcharges import TIER_SETTINGS, is_standard
 from maxwell.records.model_bill import omission_label
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Mapping
     from datetime import datetime
 
     from maxwell.gateway.shared.billing_ipc import TariffEntry
@@ -52,8 +55,10 @@ _TEXT_RATES: Final = frozenset(
 )
 """With no other counts and rates than these, a cost is the sum of four products."""
 
+_Kinds: TypeAlias = tuple[tuple[str, ...], tuple[str, ...]]
 
-class _Resolved(NamedTuple):
+
+class _Resolved(msgspec.Struct):
     """The price list for one time and one set of pricing settings."""
 
     listed: ModelPrice
@@ -61,6 +66,10 @@ class _Resolved(NamedTuple):
     """Each requested tier that has no listed price, with its price factor."""
     tier_factor: Decimal
     location_factor: Decimal
+    thresholds: list[int]
+    """The input sizes above which a rate changes, in ascending order."""
+    highest: dict[tuple[_Kinds, int], tuple[Decimal, Decimal, Decimal]] = {}
+    """The input rate, output rate and fee, by kinds and by the number of thresholds passed."""
 
 
 class Prices:
@@ -111,8 +120,9 @@ class Prices:
         Raises:
             ValueError: the counts contradict each other.
         """
-        listed, _, factor, location_factor = self._resolve(context, at)
-        counts = _ZERO_COUNTS | dict(counts) | {"web_searches": 0}
+        resolved = self._resolve(context, at)
+        listed, factor = resolved.listed, resolved.tier_factor
+        counts = {**_ZERO_COUNTS, **counts, "web_searches": 0}
         long_writes = counts.pop("cache_write_12h_tokens", 0)
         if long_writes > counts["cache_write_tokens"]:
             raise ValueError("more 12-hour cache writes than cache writes")
@@ -127,14 +137,14 @@ class Prices:
         if factor < 1:  # Gemini's discount does not apply to cache reads.
             cached_rate = self._rate(listed, "cache_read_mtok", counts["input_tokens"])
             cost += counts["cache_read_tokens"] * cached_rate * (1 / factor - 1)
-        return cost * factor * location_factor
+        return cost * factor * resolved.location_factor
 
     def lists(self, setting: str, tier: str, at: datetime) -> bool:
         """Returns whether the price list has an entry for a service tier or speed."""
-        return any(
-            constraint is None or constraint.active(at)
-            for constraint in self._constraints.get((setting, tier), ())
-        )
+        for constraint in self._constraints.get((setting, tier), ()):
+            if constraint is None or constraint.active(at):
+                return True
+        return False
 
     def unpriced_tiers(self, context: Mapping[str, str], at: datetime) -> list[str]:
         """Returns the service tier and speed in `context` whose price has no known bound."""
@@ -164,7 +174,7 @@ class Prices:
 
     def rates_microusd(
         self,
-        kinds: tuple[Iterable[str], Iterable[str]],
+        kinds: _Kinds,
         input_tokens: int,
         context: Mapping[str, str],
         at: datetime,
@@ -177,19 +187,24 @@ class Prices:
             context: settings that change the price.
             at: the time of the request.
         """
-        listed, _, factor, location_factor = self._resolve(context, at)
-        read = written = Decimal(0)
-        for kind in (*kinds[0], "cache_read_mtok"):
-            read = max(read, self._rate(listed, kind, input_tokens))
-        for kind in kinds[1]:
-            written = max(written, self._rate(listed, kind, input_tokens))
-        fee = self._rate(listed, "requests_kcount", input_tokens) * 1_000
-        factor *= location_factor
+        resolved = self._resolve(context, at)
+        key = kinds, bisect_left(resolved.thresholds, input_tokens)
+        if (highest := resolved.highest.get(key)) is None:
+            rate = partial(self._rate, resolved.listed, input_tokens=input_tokens)
+            if len(resolved.highest) >= _RESOLVED_MAX:
+                resolved.highest.clear()
+            highest = resolved.highest[key] = (
+                max(map(rate, (*kinds[0], "cache_read_mtok"))),
+                max(map(rate, kinds[1]), default=Decimal(0)),
+                rate("requests_kcount") * 1_000,
+            )
+        read, written, fee = highest
+        factor = resolved.tier_factor * resolved.location_factor
         return (read * input_tokens + fee) * factor, written * factor
 
     def _resolve(self, context: Mapping[str, str], at: datetime) -> _Resolved:
         """Returns the prices that apply. Finding them is slow, and they change by the minute."""
-        key = (at.timestamp() // 60, *context.items())
+        key = (at.toordinal(), at.hour, at.minute, at.tzinfo, *context.items())
         if (resolved := self._resolved.get(key)) is not None:
             return resolved
         tiers = ((setting, context.get(setting, "")) for setting in TIER_SETTINGS)
@@ -201,11 +216,14 @@ class Prices:
         is_us = context.get("inference_geo", "").lower() == "us"
         if len(self._resolved) >= _RESOLVED_MAX:
             self._resolved.clear()
+        listed = self._model.get_prices(at, context)
+        tiered = (rate for rate in vars(listed).values() if isinstance(rate, TieredPrices))
         resolved = self._resolved[key] = _Resolved(
-            self._model.get_prices(at, context),
+            listed,
             unlisted,
             prod((factor or _ONE for _, factor in unlisted), start=_ONE),
             self._regional_factor * (_US_INFERENCE_FACTOR if is_us else 1),
+            sorted({tier.start for rate in tiered for tier in rate.tiers}),
         )
         return resolved
 
@@ -243,6 +261,8 @@ def _text_cost_microusd(listed: ModelPrice, counts: Mapping[str, int]) -> Decima
     ):
         if rate is None or count < 0:
             return None
+        if not count:
+            continue
         if isinstance(rate, TieredPrices):
             cost += count * [rate.base, *(t.price for t in rate.tiers if total > t.start)][-1]
         else:

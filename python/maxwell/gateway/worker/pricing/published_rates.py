@@ -10,7 +10,7 @@ from decimal import Decimal
 from functools import cache, lru_cache
 from importlib.metadata import version
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import genai_prices
 from genai_prices.data_snapshot import get_snapshot
@@ -112,7 +112,7 @@ def _price_data() -> tuple[str, date]:
 @cache
 def most_expensive_model(provider: str) -> str:
     """Returns a provider's most expensive model, preferring models with an energy estimate."""
-    kinds, now = (["input_mtok"], ["output_mtok"]), datetime.now(UTC)
+    kinds, now = (("input_mtok",), ("output_mtok",)), datetime.now(UTC)
     return max(
         (find_energy_rates(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)
         for m in get_snapshot().find_provider(None, provider, None).models
@@ -139,28 +139,43 @@ def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> di
 def _read_plain_usage(provider: str, flavor: str, response: object) -> dict[str, int] | None:
     """Follows the library's paths much faster than it does. Returns None for anything unusual."""
     counts: dict[str, int] = {}
-    for path, name, is_required in _usage_paths(provider, flavor):
-        value = response
+    for path, names, required in _usage_paths(provider, flavor):
+        fields = as_object(response)
         for key in path:
-            if (value := as_object(value).get(key)) is None:
-                break
-        if type(value) is int and value >= 0:
-            counts[name] = counts.get(name, 0) + value
-        elif is_required or value is not None:
+            fields = as_object(fields[key]) if key in fields else {}
+        if None in map(fields.get, required):
             return None
+        for key, name in names if fields else ():
+            if type(value := fields.get(key)) is int and value >= 0:
+                counts[name] = counts.get(name, 0) + value
+            elif value is not None:
+                return None
     return counts or None
 
 
+class _Counts(NamedTuple):
+    """An object in a response: the keys that lead to it, and each count's key and name."""
+
+    path: tuple[str, ...]
+    names: list[tuple[str, str]]
+    required: list[str]
+
+
 @cache
-def _usage_paths(provider: str, flavor: str) -> list[tuple[list[str], str, bool]]:
-    """Returns the keys that lead to each count; nothing if any count is in an array."""
+def _usage_paths(provider: str, flavor: str) -> list[_Counts]:
+    """Returns the objects that hold counts; nothing if any count is in an array."""
     extractors = get_snapshot().find_provider(None, provider, None).extractors or ()
     extractor = {one.api_flavor: one for one in extractors}[flavor]
-    paths: list[tuple[list[str], str, bool]] = []
+    objects: dict[tuple[str, ...], _Counts] = {}
     for mapping in extractor.mappings:
         parts = (
             [part] if isinstance(part, str) else part for part in (extractor.root, mapping.path)
         )
-        path = [key if isinstance(key, str) else "" for part in parts for key in part]
-        paths.append((path, mapping.dest, mapping.required))
-    return paths if all(all(path) for path, _, _ in paths) else []
+        path = tuple(key if isinstance(key, str) else "" for part in parts for key in part)
+        if not all(path):
+            return []
+        counts = objects.setdefault(path[:-1], _Counts(path[:-1], [], []))
+        counts.names.append((path[-1], mapping.dest))
+        if mapping.required:
+            counts.required.append(path[-1])
+    return list(objects.values())

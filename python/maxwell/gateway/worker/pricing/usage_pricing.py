@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from decimal import Decimal
 from math import ceil
 from typing import TYPE_CHECKING
@@ -53,7 +52,8 @@ def price_usage(
     """
     model, terms = _resolve(upstream, request, usage.model)
     reported_usd = usage.cost_usd if upstream.reports_cost and not terms.is_user_priced else None
-    energy_uj, unrated_tokens, cost, labels = 0, 0, Decimal(0), list[str]()
+    energy_uj, unrated_tokens, cost = 0, 0, Decimal(0)
+    labels: list[str] = []
     speeds = {entry.model: {"speed": entry.speed} for entry in request.attempts if entry.speed}
     for name, counts in usage.passes:
         if name in usage.tool_models:
@@ -81,7 +81,9 @@ def price_usage(
                 cost += searches * rates.prices.search_microusd(at, is_preview=is_preview)
     if request.unbounded:
         labels.append(omission_label(f"any unreported fees for {request.unbounded}"))
-    cost_source = terms.cost_source and labelled_cost(terms.cost_source, labels)
+    cost_source = terms.cost_source
+    if cost_source and labels:
+        cost_source = labelled_cost(cost_source, labels)
     if reported_usd is not None:
         # Rounding removes binary floating-point noise, which would add a micro-dollar.
         cost, cost_source = round(Decimal(reported_usd) * 1_000_000, 6), "reported by provider"
@@ -104,9 +106,10 @@ def _token_cost(
     prices: Prices, counts: dict[str, int], context: dict[str, str], at: datetime
 ) -> Decimal:
     """Prices token counts. Parts that exceed their total are taken to be in addition to it."""
-    with suppress(ValueError):
+    try:
         return prices.cost_microusd(counts, context, at)
-    cache = {key: counts.get(key, 0) for key in ("cache_read_tokens", "cache_write_tokens")}
+    except ValueError:
+        cache = {key: counts.get(key, 0) for key in ("cache_read_tokens", "cache_write_tokens")}
     output, reasoning = (counts.get(f"output_{kind}tokens", 0) for kind in ("", "reasoning_"))
     uncached = counts["input_tokens"] - cache["cache_write_tokens"]
     totals = {

@@ -85,7 +85,10 @@ class Usage(msgspec.Struct):
 
     def total(self, key: str) -> int:
         """Sums a token count over all passes."""
-        return sum(counts.get(key, 0) for _, counts in self.passes)
+        total = 0
+        for _, counts in self.passes:
+            total += counts.get(key, 0)
+        return total
 
 
 class StreamState(msgspec.Struct):

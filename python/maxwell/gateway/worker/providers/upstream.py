@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import closing
+from functools import lru_cache
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, urlencode, urlsplit
 from weakref import WeakValueDictionary
 
@@ -88,13 +89,18 @@ class ModelFacts(msgspec.Struct):
         return max(self.longest_output * 3 // 2, thinking_tokens + _USUAL_OUTPUT_TOKENS_MIN)
 
 
-class Prompt(NamedTuple):
+class Prompt(msgspec.Struct, frozen=True, gc=False):
     """The input of a conversation's latest call."""
 
     model: str
     size_bytes: int
     tokens: int
     sent_s: float
+
+
+@lru_cache(64)
+def _url(text: str, params: tuple[tuple[str, str], ...], *, is_encoded: bool) -> URL:
+    return URL(text, encoded=True) if is_encoded else URL(text).extend_query(params)
 
 
 class Upstream:
@@ -232,7 +238,7 @@ class Upstream:
             dropped.add("alt")
         base = self.address.removesuffix("/v1") if is_unversioned else self.address
         url = base + path.removeprefix(self._provider.replaced_prefix)
-        params = [(name, value) for name, value in request.query if name not in dropped]
+        params = tuple(pair for pair in request.query if pair[0] not in dropped)
         if self.name == BEDROCK:
             url, region, service = aws_signing.endpoint(self._provider, request.headers, path)
             # The signature covers the URL exactly as it is sent.
@@ -241,9 +247,7 @@ class Upstream:
                 self._provider, region, service, request.method, url, headers, data
             )
         try:
-            target = (
-                URL(url, encoded=True) if self.name == BEDROCK else URL(url).extend_query(params)
-            )
+            target = _url(url, params, is_encoded=self.name == BEDROCK)
             proxy = URL(self._proxy) if self._proxy else None
         except ValueError as error:
             raise NotSent("the address or its proxy is not a valid URL") from error
