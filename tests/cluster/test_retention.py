@@ -33,16 +33,13 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         rows[name] = JobRow(
             name=name, id=name, home="a", work="{}", state=state, folder=digest, folder_at=folder_at
         )
-    views = [rows if is_connected else {}] * 2
-
-    class View(SimpleNamespace):
-        unsettled = property(lambda _: views.pop())  # Ends the loop after two iterations.
-
+    passes = [{}, rows if is_connected else {}]
+    due = SimpleNamespace(take=passes.pop)  # Ends the loop after two iterations.
     member = SimpleNamespace(
         job_listeners=[],
         clock=SYSTEM_CLOCK,
         is_connected=is_connected,
-        reconciler=View(has_lease=lambda _: has_lease, group=[]),
+        reconciler=SimpleNamespace(has_lease=lambda _: has_lease, group=[], due_jobs=lambda: due),
         now_ms=int,
         directories=JobDirectories(tmp_path / "jobs", uploads),
     )

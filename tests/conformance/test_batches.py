@@ -62,6 +62,20 @@ def test_fleet_file_limits_parallelism(kind, shared_deployment, work, journal):
     assert_script_ran(journal, work)
 
 
+@pytest.mark.parametrize("kind", ["run", *DAEMON_MODES])
+def test_parallel_may_exceed_1024(kind, shared_deployment, work):
+    command = ["sh", "-c", "touch result-$MAXWELL_INDEX"]
+    if kind == "run":
+        keys = {"name": "wide", "command": command, "funds": "1kJ", "count": 3, "parallel": 10_000}
+        (work / "f.toml").write_text(toml_table("[[process]]", keys))
+        done = cli("run", "f.toml", cwd=work)
+    else:
+        flags = ("--node", shared_deployment(kind).home.state, "--carry", "--wait", "--funds=1kJ")
+        done = cli("submit", *flags, "--count=3", "--parallel=10000", "--", *command, cwd=work)
+    assert done.code == 0, done.err
+    assert len(list(work.glob("result-*"))) == 3
+
+
 @daemons
 def test_submit_wait_reports_failed_indexes(kind, shared_deployment, work, journal):
     flags = ("--node", shared_deployment(kind).home.state, "--carry", "--wait", "--funds=1kJ")

@@ -32,7 +32,9 @@ def simulate(steps, total, *, spend_max=None, free_exit="succeeded"):
     )
     cursor, left, spent, useful, rounds = BatchCursor(), [0, *steps], 0, 0, []
     while True:
-        while cursor.last_index < len(steps) and total_has_room(config, cursor, spent):
+        while cursor.last_index < len(steps) and total_has_room(
+            config, cursor, spent, oldest=min(cursor.active, default=0)
+        ):
             cursor.last_index += 1
             cursor.active.add(cursor.last_index)
         if not cursor.active:

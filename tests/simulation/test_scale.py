@@ -1,11 +1,17 @@
-"""One account runs ten thousand agents, and a call costs no more messages than on ten nodes."""
+"""One account runs ten thousand agents, and a call costs no more messages than on ten nodes.
+
+Run it with `-s` to see the progress, and the cost of a call and of a task at both sizes.
+"""
 
 import asyncio
+import math
+import time
 from collections import Counter
 from unittest.mock import patch
 
 import pytest
 
+from maxwell.records.call_approvals import REPORT_INTERVAL_S
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 from simulation.audit import Audit
@@ -17,14 +23,18 @@ from simulation.world import J, World
 
 CALL = Call(Amount(J, 10_000), Amount(2 * J, 12_000), duration_s=2)
 PERIOD_S = 10
-STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 5
+WINDOW_S = math.lcm(PERIOD_S, REPORT_INTERVAL_S)
+"""Has whole periods of every agent's calls and of every node's reports."""
+STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 6
 AGENT = Script((*STEPS, Write("result.{MAXWELL_INDEX}.{MAXWELL_FENCE}")))
 
 
 class LinearAudit(Audit):
     """Omits the checks that read every job at every event."""
 
-    calls = 0
+    def __init__(self, world, counts):
+        super().__init__(world)
+        self._counts = counts
 
     def after_step(self, node):
         pass
@@ -34,50 +44,86 @@ class LinearAudit(Audit):
         self._require(is_newest, "one attempt at a time", lambda: f"{attempt} runs")
 
     def on_call(self, attempt):
-        self.calls += 1
+        self._counts["calls"] += 1
 
     def on_store(self, subject, data, sender):
+        self._counts["writes"] += 1
         return ""
+
+
+class CpuMeter:
+    """Surrounds the callbacks of a simulated process, and counts their real CPU time."""
+
+    def __init__(self, counts, key):
+        self._counts, self._key = counts, key
+
+    def __call__(self):
+        return self
+
+    def __enter__(self):
+        self._started_ns = time.thread_time_ns()
+
+    def __exit__(self, *_):
+        self._counts[self._key] += (time.thread_time_ns() - self._started_ns) / 1_000
+
+
+def show(title, counts, divisor=1):
+    figures = ", ".join(f"{key} {count / divisor:,.3f}" for key, count in sorted(counts.items()))
+    print(f"{title}: {figures}", flush=True)  # noqa: T201
+
+
+async def watch(world, counts):
+    """Prints the progress, and frees memory at reproducible times."""
+    while True:
+        await asyncio.sleep(5)
+        show(f"{world.loop.time():.0f} s, {len(running(world)):,} running", counts)
+        world.trace.clear()
 
 
 def messages_per_call(node_count, agent_count):
     """Runs a batch through the loss of a node. Measures while all of its agents are running."""
-    world, messages = World(), 0
-    audit = world.audit = LinearAudit(world)
+    world, counts = World(), Counter()
+    world.audit = LinearAudit(world, counts)
     send = Pipe.send
 
     def count(pipe, delay_s, function, *args):
-        nonlocal messages
-        messages += any(isinstance(arg, Message) for arg in args)
+        counts["messages"] += bool(args) and isinstance(args[-1], Message)
         send(pipe, delay_s, function, *args)
 
     async def scenario(world):
         names = [f"n{number}" for number in range(node_count)]
         home, *workers = await world.cluster(*names, cells=4, budget="100000 kJ")
         await drain(home)
+        counts.clear()
+        home.engine_process.surroundings = CpuMeter(counts, "home_engine_us")
+        home.api.process.surroundings = CpuMeter(counts, "home_api_us")
+        watcher = asyncio.create_task(watch(world, counts))
         terms = {"count": agent_count, "parallel": agent_count, "restart": "lost"}
         batch = await world.submit(
             home, "agents", AGENT, kind="carried", total_spend_max=f"{2 * agent_count} USD", **terms
         )
         await world.until(lambda: len(batch.members) == agent_count, interval_s=1)
         await asyncio.sleep(PERIOD_S)
-        calls = audit.calls
-        with patch.object(Pipe, "send", count):
-            await asyncio.sleep(PERIOD_S)
-        calls, placed = audit.calls - calls, Counter(running(world).values())
+        before = counts.copy()
+        await asyncio.sleep(WINDOW_S)
+        window, placed = counts - before, Counter(running(world).values())
+        show(f"{node_count} nodes, per call", window, window["calls"])
         assert placed.total() == agent_count
 
         lost = max(workers, key=lambda node: placed[node.name])
         lost.destroy()
         assert (await world.wait(batch)).batch.succeeded == agent_count
+        show(f"{node_count} nodes, per task with its calls", counts, agent_count)
+        watcher.cancel()
         assert sum(len(job.attempts) - 1 for job in batch.members.values()) == placed[lost.name]
         results = [int(path.name.split(".")[1]) for path in world.root.glob("work/result.*")]
         assert sorted(results) == list(range(1, agent_count + 1))
         for node in world.survivors:
             node.ledger.check({})
-        return messages / calls
+        return window["messages"] / window["calls"]
 
-    return world.run(scenario)
+    with patch.object(Pipe, "send", count):
+        return world.run(scenario)
 
 
 @pytest.mark.slow

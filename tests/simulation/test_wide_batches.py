@@ -1,16 +1,18 @@
 """`--parallel` has no ceiling, and a running job adds little to the work of its account's node."""
 
 import asyncio
+import sys
 
 import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.config.batches import BATCH_COUNT_MAX
+from simulation.machine.processes import CURRENT
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import IDLE, await_holder, drain, funded_cluster, running, stored_rows
-from simulation.world import J
+from simulation.world import J, World
 
 WIDE = {"count": 4, "parallel": BATCH_COUNT_MAX, "funds": "10 J", "restart": "lost"}
 NAP = Script((Sleep(6),))
@@ -59,6 +61,48 @@ async def test_wide_batch_is_taken_over_and_returned(world, monkeypatch, has_old
     await await_holder(a, b)
     assert (await world.wait(batch)).batch.succeeded == 4
     assert stored_indexes(a) == stored_indexes(b) == (0, 0)
+
+
+def lines_for_four_jobs(running_count):
+    """Counts the lines of Maxwell that the home node executes while four further jobs run."""
+    lines = 0
+
+    def on_line(_frame, _event, _arg):
+        nonlocal lines
+        lines += 1
+        return on_line
+
+    def on_call(frame, _event, _arg):
+        is_home = (process := CURRENT.get()) and process.name.startswith("a ")
+        is_product = is_home and frame.f_globals.get("__name__", "").startswith("maxwell.")
+        return on_line if is_product else None
+
+    async def scenario(world):
+        a, _ = await funded_cluster(world, "ab", cells=4)
+        await drain(a)
+        terms = WIDE | {"kind": "carried"}
+        await world.submit(a, "wide", IDLE, **terms | {"count": running_count})
+        await world.until(lambda: len(running(world)) == running_count, interval_s=1)
+        await asyncio.sleep(5)
+        await world.submit(a, "short", Script(), **terms)
+        tracer = sys.gettrace()
+        sys.settrace(on_call)
+        try:
+            await asyncio.sleep(3)
+        finally:
+            sys.settrace(tracer)
+        assert (await world.status(world.jobs["short"])).batch.succeeded == 4
+
+    World().run(scenario)
+    return lines
+
+
+def test_running_jobs_add_no_work_to_a_start_or_an_exit(monkeypatch):
+    # These two searches for lost updates have a bounded rate, which few jobs do not reach.
+    monkeypatch.setattr("maxwell.cluster.core.job_watch.REREAD_MS_MIN", 60_000)
+    monkeypatch.setattr("maxwell.cluster.jobs.reservation_client.SWEEP_INTERVAL_MS", 60_000)
+    few, many = lines_for_four_jobs(1), lines_for_four_jobs(48)
+    assert many < 1.1 * few
 
 
 @simulated

@@ -1,6 +1,6 @@
 """Core NATS: subscriptions and routing."""
 
-from simulation.nats.protocol import has_wildcard, matcher, status
+from simulation.nats.protocol import has_wildcard, literal_prefix, matcher, status
 
 RESPONSES = 0
 """The ID of the subscription on which a client receives the replies to its requests."""
@@ -22,6 +22,7 @@ class Broker:
         self._subscribers = {}
         """Lists of connections and subscription IDs, by subject or pattern."""
         self._matchers = {}
+        """The matcher of each pattern, by the tokens before its first wildcard."""
 
     def disconnect(self, connection):
         self.connections.remove(connection)
@@ -35,7 +36,7 @@ class Broker:
         connection.subjects[sid] = subject
         self._subscribers.setdefault(subject, []).append((connection, sid))
         if has_wildcard(subject):
-            self._matchers[subject] = matcher(subject)
+            self._matchers.setdefault(literal_prefix(subject), {})[subject] = matcher(subject)
         self.jetstream.update_interest(subject)
 
     def unsubscribe(self, connection, sid):
@@ -45,7 +46,7 @@ class Broker:
         self._subscribers[subject].remove((connection, sid))
         if not self._subscribers[subject]:
             del self._subscribers[subject]
-            self._matchers.pop(subject, None)
+            self._matchers.get(literal_prefix(subject), {}).pop(subject, None)
             self.jetstream.update_interest(subject)
 
     def ping(self, connection, on_pong):
@@ -71,7 +72,10 @@ class Broker:
 
     def subscribers(self, subject):
         found = self._subscribers.get(subject, [])
-        for pattern, matches in self._matchers.items():
-            if pattern != subject and matches(subject):
-                found = found + self._subscribers[pattern]
+        tokens = tuple(subject.split("."))
+        for length in range(len(tokens)):
+            if matchers := self._matchers.get(tokens[:length]):
+                for pattern, matches in matchers.items():
+                    if pattern != subject and matches(subject):
+                        found = found + self._subscribers[pattern]
         return found

@@ -3,6 +3,7 @@
 import functools
 import re
 from datetime import UTC, datetime, timedelta
+from itertools import takewhile
 from typing import NamedTuple
 
 _EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
@@ -46,6 +47,11 @@ def encode_headers(headers):
 
 def has_wildcard(pattern):
     return any(token in _WILDCARDS for token in pattern.split("."))
+
+
+def literal_prefix(pattern):
+    """Returns the tokens before the first wildcard."""
+    return tuple(takewhile(lambda token: token not in _WILDCARDS, pattern.split(".")))
 
 
 @functools.lru_cache(maxsize=256)

@@ -6,6 +6,7 @@ wait for model calls, so a node can hold many more of them than it has cores.
 
 from __future__ import annotations
 
+from operator import add, sub
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.core.batch_pacing import BatchPacing
@@ -44,6 +45,15 @@ class Free(NamedTuple):
     """The part of it that jobs may still use within their limits."""
 
 
+class _Use(NamedTuple):
+    """What one process, or several, take from `Free`."""
+
+    busy_cores: int = 0
+    held_cores: int = 0
+    memory_bytes: int = 0
+    promised_bytes: int = 0
+
+
 class Capacity:
     """Combines this node's claimed jobs with the latest measurement of its processes.
 
@@ -57,19 +67,24 @@ class Capacity:
         self._cache, self._leases = cache, leases
         self.claimed: Final[dict[str, JobRow]] = {}
         self.busy_gpus = 0
-        self.pacing: Final = BatchPacing(lambda: (row for row, _ in self._jobs()))
+        self.pacing: Final = BatchPacing(self._jobs)
         self._loads: dict[str, ProcessLoad] = {}
         self._exited: dict[str, int] = {}
         self._available_bytes: int | None = None
+        self._uses: dict[str, _Use] = {}
+        self._total, self._counted_cores = _Use(), 0
 
     def on_sample(self, loads: Mapping[str, ProcessLoad], available_bytes: int) -> None:
         """Records the use of every live process, pinned or not, and the machine's free memory."""
+        self._cache.uncounted.update(name for name, _ in self._loads.items() ^ loads.items())
         self._loads, self._available_bytes = dict(loads), available_bytes
         self._exited = {n: pid for n, pid in self._exited.items() if n in self._cache.attempts}
+        self._recount()
 
     def on_process_exit(self, name: str, pid: int) -> None:
         """Frees a process's cores and memory while its results and bill are still being sent."""
         self._loads.pop(name, None)
+        self._cache.uncounted.add(name)
         if name in self._cache.attempts:
             self._exited[name] = pid
 
@@ -86,26 +101,48 @@ class Capacity:
 
     def free(self) -> Free:
         """Returns what the node's jobs and pinned processes leave unused."""
-        busy = jobs = used_bytes = promised_bytes = 0
-        for name, load in self._loads.items():
-            used_bytes += load.memory_bytes
-            busy += not (load.is_idle or name in self._cache.attempts)
-        unshared = self.cores - busy
-        for row, load in self._jobs():
-            jobs += row.cores or self.cores
-            busy += 0 if load and load.is_idle else row.cores or self.cores
-            promised_bytes += max(0, row.memory_bytes - (load.memory_bytes if load else 0))
+        self._recount()
+        busy, held, used_bytes, promised_bytes = self._total
+        for row in self.claimed.values():
+            cores = row.cores or self.cores
+            busy, held = busy + cores, held + cores
+            promised_bytes += row.memory_bytes
         free_bytes = self._leases.metrics.memory_bytes - used_bytes
         if self._available_bytes is not None:
             free_bytes = min(free_bytes, self._available_bytes)
-        return Free(self.cores - busy, unshared - jobs, free_bytes, promised_bytes)
+        return Free(self.cores - busy, self.cores - held, free_bytes, promised_bytes)
+
+    def _recount(self) -> None:
+        """Updates the total for the processes that have changed."""
+        names = self._cache.uncounted
+        if self._counted_cores != self.cores:  # A job may ask for all cores.
+            self._counted_cores = self.cores
+            names.update(self._uses)
+        while names:
+            use = self._use_of(name := names.pop())
+            change = map(sub, use, self._uses.pop(name, _Use()))
+            self._total = _Use(*map(add, self._total, change))
+            if any(use):
+                self._uses[name] = use
+
+    def _use_of(self, name: str) -> _Use:
+        load, attempts = self._loads.get(name), self._cache.attempts
+        used_bytes = load.memory_bytes if load else 0
+        if (row := self._active_row(name)) is None:
+            cores = int(load is not None and not (load.is_idle or name in attempts))
+            return _Use(cores, cores, used_bytes)
+        cores = row.cores or self.cores
+        if load is None or load.pid != attempts[name].pid:
+            return _Use(cores, cores, used_bytes, row.memory_bytes)
+        promised_bytes = max(0, row.memory_bytes - used_bytes)
+        return _Use(0 if load.is_idle else cores, cores, used_bytes, promised_bytes)
 
     def free_gpus(self) -> int:
         """Returns the number of cards that no job holds or has claimed, asleep or not."""
         if not (total := self._leases.metrics.gpus):
             return 0
         taken = {name: load.gpus for name, load in self._loads.items()}
-        taken |= {row.name: row.gpus for row, _ in self._jobs()}
+        taken |= {row.name: row.gpus for row in self._jobs()}
         return max(0, total - self.busy_gpus - sum(taken.values()))
 
     def fits(self, cores: int, memory_bytes: int, free: Free) -> bool:
@@ -121,14 +158,15 @@ class Capacity:
             return True
         if not memory_bytes or not (self._loads or any(self._jobs())):
             return free.memory_bytes >= FREE_BYTES_MIN
-        if not any(row.memory_bytes for row, _ in self._jobs()):
+        if not any(row.memory_bytes for row in self._jobs()):
             memory_bytes = min(memory_bytes, total_bytes // 2)
         return free.memory_bytes - free.promised_bytes >= memory_bytes
 
-    def _jobs(self) -> Iterator[tuple[JobRow, ProcessLoad | None]]:
-        for row in self.claimed.values():
-            yield row, None
-        for name, attempt in self._cache.attempts.items():
-            row, load = self._cache.rows.get(name), self._loads.get(name)
-            if row is not None and attempt.is_active and self._exited.get(name) != attempt.pid:
-                yield row, load if load and load.pid == attempt.pid else None
+    def _jobs(self) -> Iterator[JobRow]:
+        yield from self.claimed.values()
+        yield from filter(None, map(self._active_row, self._cache.attempts))
+
+    def _active_row(self, name: str) -> JobRow | None:
+        attempt = self._cache.attempts.get(name)
+        is_active = attempt and attempt.is_active and self._exited.get(name) != attempt.pid
+        return self._cache.rows.get(name) if is_active else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.due_jobs import DueJobs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -60,6 +61,7 @@ class JobCache:
         to_restore: rows from before a JetStream rollback.
         writing: the jobs with a write in flight.
         dirty: the jobs to reconcile in the next pass.
+        uncounted: the local jobs whose row or attempt has changed since `Capacity` counted them.
     """
 
     def __init__(self) -> None:
@@ -71,8 +73,23 @@ class JobCache:
         self.to_restore: Final[dict[str, JobRow]] = {}
         self.writing: Final[set[str]] = set()
         self.dirty: set[str] = set()
+        self.uncounted: Final[set[str]] = set()
         self._failed_writes: dict[str, ObservedRevision] = {}
         self._amendments: dict[str, list[Amendment]] = {}
+        self._due: list[DueJobs] = []
+
+    def due_jobs(self) -> DueJobs:
+        """Returns a new work list, which a periodic task must keep taking from."""
+        self._due.append(DueJobs(self.unsettled))
+        return self._due[-1]
+
+    def mark_due(self, *rows: JobRow | None) -> None:
+        """Makes every periodic task check these jobs."""
+        for row in filter(None, rows):
+            for due in self._due:
+                due.add(row.id, row.name)
+            if row.name in self.attempts:
+                self.uncounted.add(row.name)
 
     def update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> bool:
         """Stores a job's row, or None if it was deleted. Returns whether the revision is new."""
@@ -88,6 +105,7 @@ class JobCache:
             if is_newer(self.to_restore[name], row):
                 return True  # The newer cached row will be rewritten.
             del self.to_restore[name]
+        self.mark_due(self.rows.get(name), row)
         if row is None:
             self.rows.pop(name, None)
         else:
@@ -102,7 +120,7 @@ class JobCache:
         """Drops a job from the cache, unless its key has changed since `revision`."""
         if name in self.seen and self.seen[name].revision == revision:
             del self.seen[name]
-            self.rows.pop(name, None)
+            self.mark_due(self.rows.pop(name, None))
             self.unsettled.pop(name, None)
             self.dirty.add(name)
 

@@ -246,7 +246,7 @@ def result_nodes(row: JobRow) -> tuple[str, ...]:
 
 def has_kept_result(row: JobRow) -> bool:
     """Returns whether a finished job's outcome is independent of its directory's node."""
-    return '"result_id":' in row.ending
+    return bool((ended := exit_record_of(row.ending)) and ended.result_id)
 
 
 def yields_to(row: JobRow, new: JobRow) -> bool:

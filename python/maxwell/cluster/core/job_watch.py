@@ -8,13 +8,14 @@ neither: a node that acts on an outdated row fails its compare-and-set.
 from __future__ import annotations
 
 from collections import OrderedDict
+from heapq import heappop, heappush
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.core.actions import Action, Notify, ReadJob, ScanJobs
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Container, Iterable, Iterator
 
     from maxwell.cluster.core.job_cache import JobCache
     from maxwell.cluster.core.membership import Membership
@@ -50,6 +51,8 @@ class JobWatch:
         self._changed_ms = 0
         self._outbox: list[Action] = []
         self._reread_ms: dict[str, int] = {}
+        self._rereads: list[tuple[int, str]] = []
+        """A heap of the items of `_reread_ms`, and of replaced ones until their time has come."""
         self._unconfirmed: set[str] = set()
         """The jobs that have not been read since a write to them failed."""
         self._visits: OrderedDict[str, int] = OrderedDict()
@@ -66,7 +69,7 @@ class JobWatch:
         """Caches a row, or None for a deleted job. Returns whether the revision is new."""
         is_new = self._cache.update(name, row, revision, now_ms)
         if is_new:
-            self._reread_ms.pop(name, None)
+            self._schedule(name, now_ms + REREAD_MS_MIN)
             self._finished.pop(name, None)
         self.visit(name, now_ms)
         if (cached := self._cache.rows.get(name)) and cached.is_settled and self._retains(cached):
@@ -134,7 +137,13 @@ class JobWatch:
 
     def reread(self, names: Iterable[str]) -> None:
         """Reads rows again soon, because this node may have missed their updates."""
-        self._reread_ms.update(dict.fromkeys(names, 0))
+        for name in names:
+            self._schedule(name, 0)
+
+    def _schedule(self, name: str, due_ms: int) -> None:
+        if name in self._cache.unsettled and self._reread_ms.get(name) != due_ms:
+            self._reread_ms[name] = due_ms
+            heappush(self._rereads, (due_ms, name))
 
     def visit(self, name: str, now_ms: int) -> None:
         """Keeps a row cached for another `VISIT_MS`."""
@@ -166,17 +175,21 @@ class JobWatch:
                 self._reread_ms.pop(name, None)
                 self._finished.pop(name, None)
         actions += map(ReadJob, sorted(self._unconfirmed)[:READS_PER_SECOND_MAX])
-        due = sorted(
-            (due_ms, name)
-            for name, row in cache.unsettled.items()
-            if (seen := cache.seen.get(name))
-            if (due_ms := self._reread_ms.get(name, seen.at_ms + REREAD_MS_MIN)) <= now_ms
-            if name in cache.attempts or self.needs(row)
-        )
-        for _, name in due[:READS_PER_SECOND_MAX]:
-            unchanged_ms = now_ms - cache.seen[name].at_ms
-            self._reread_ms[name] = now_ms + min(REREAD_MS_MAX, REREAD_MS_MIN + 2 * unchanged_ms)
-            actions.append(ReadJob(name))
+        actions += map(ReadJob, islice(self._due_rereads(now_ms), READS_PER_SECOND_MAX))
+
+    def _due_rereads(self, now_ms: int) -> Iterator[str]:
+        while self._rereads and self._rereads[0][0] <= now_ms:
+            due_ms, name = heappop(self._rereads)
+            if self._reread_ms.get(name) != due_ms:
+                continue
+            del self._reread_ms[name]
+            row, seen = self._cache.unsettled.get(name), self._cache.seen.get(name)
+            if row and seen and (name in self._cache.attempts or self.needs(row)):
+                delay_ms = min(REREAD_MS_MAX, REREAD_MS_MIN + 2 * (now_ms - seen.at_ms))
+                self._schedule(name, now_ms + delay_ms)
+                yield name
+            else:  # This node may need the row by the next sweep.
+                self._schedule(name, now_ms + 1)
 
     def excess_finished_jobs(
         self, now_ms: int, kept_ids: Container[str], kept_names: Container[str]

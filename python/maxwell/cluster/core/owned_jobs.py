@@ -58,6 +58,7 @@ class OwnedJobs:
         The job may have been reassigned to another node in the meantime.
         """
         self._cache.attempts[name] = LocalAttempt(job, fence, 0)
+        self._cache.uncounted.add(name)
 
     def on_started(self, name: str, fence: int, pid: int) -> None:
         """Records that a job's process has started on this node."""
@@ -159,6 +160,7 @@ class OwnedJobs:
     def _attempt(self, name: str, fence: int) -> LocalAttempt | None:
         attempt = self._cache.attempts.get(name)
         self._cache.dirty.add(name)
+        self._cache.uncounted.add(name)
         return attempt if attempt is not None and attempt.fence == fence else None
 
     # Reconciliation.
@@ -172,6 +174,7 @@ class OwnedJobs:
                 actions.append(self._cache.write(billed))
             else:
                 del self._cache.attempts[name]
+                self._cache.uncounted.add(name)
         elif not attempt.is_stopping:
             attempt.is_stopping = True
             actions.append(
@@ -194,6 +197,7 @@ class OwnedJobs:
         elif attempt is None:
             epoch = row.epoch if row.state == "reserved" else 0
             self._cache.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
+            self._cache.uncounted.add(row.name)
             actions.append(Start(row))
         elif attempt.state == "refused":
             row = replace(row, usage=attempt.usage or row.usage)

@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 SWEEP_MS: Final = 1_000
 """Interval between checks of the watched peers and of this node's unsettled jobs."""
+REVIEW_MS: Final = 300_000
+"""Interval at which all jobs are due, to renew their files' replicas and repeat a failed pass."""
 _WITHDRAWN: Final = (
     '{"code":"MX2030","message":"cluster request timed out during submission",'
     '"hint":"submit the job again"}'
@@ -86,7 +88,8 @@ class Reconciler:
         self._coordination = Coordination(members, cache, assignment, has_checkpoint)
         self._announcements = Announcements(members, rng)
         self._is_responsive = is_responsive
-        self._swept_ms = self._membership_changes = 0
+        self._due = cache.due_jobs()
+        self._swept_ms = self._reviewed_ms = self._membership_changes = 0
         self._recovery_until_ms = -1
         """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
@@ -95,7 +98,7 @@ class Reconciler:
         self.attempts, self.withdrawn = cache.attempts, cache.withdrawn
         self.amend, self.withdraw = cache.amend, cache.withdraw
         self.revision_of, self.forget_job = cache.revision_of, cache.forget
-        self.on_job_update = self.watch.on_update
+        self.on_job_update, self.due_jobs = self.watch.on_update, cache.due_jobs
         self.has_lease, self.request_heartbeat = leases.has_lease, leases.request_heartbeat
         self.remove_node = leases.remove_node
         self.pick_node, self.submit = assignment.pick_node, assignment.submit
@@ -261,6 +264,10 @@ class Reconciler:
         if self.membership.changes != self._membership_changes:
             self._membership_changes = self.membership.changes
             self.watch.on_membership_change(now_ms)
+            self._reviewed_ms = now_ms - REVIEW_MS
+        if now_ms - self._reviewed_ms >= REVIEW_MS:
+            self._reviewed_ms = now_ms
+            cache.mark_due(*cache.unsettled.values())
         if self.leases.has_name_conflict:
             for name, attempt in cache.attempts.items():
                 if attempt.is_active:
@@ -294,7 +301,11 @@ class Reconciler:
         ) != self.metrics.has_evacuees:
             self.metrics = replace(self.metrics, has_evacuees=has_evacuees)
             self.request_heartbeat()
-        cache.dirty.update(name for name, job in cache.unsettled.items() if job.state != "ended")
+        for row in filter(None, self._due.take().values()):
+            is_on_peer = row.node != self.name and self.membership.ring.is_up(row.node)
+            if row.state != "ended" and not (row.state == "running" and is_on_peer):
+                cache.dirty.add(row.name)
+                self._due.add(row.id, row.name)
         cache.dirty.update(
             cache.attempts, cache.to_restore, self.assignment.queued, self.queue.held
         )

@@ -89,6 +89,7 @@ class BatchSubmitter:
         self._exits: dict[BatchJob, BatchJobExit] = {}
         self._corrections = BatchCorrections(member, locator.is_up)
         self._window = BatchWindow(member.reconciler.capacity.pacing)
+        self._due = member.reconciler.due_jobs()
         self._epoch = 0
         self._polled_ms = 0
         self._underfunded = 0
@@ -203,8 +204,7 @@ class BatchSubmitter:
             self._polled_ms = member.now_ms()
             if not is_full:
                 await self._corrections.poll()
-            if self._batches or self._is_admitting:
-                self._poll()
+            self._poll()
         exits, wanted = dict(self._exits), {} if is_full else self._window.take_turns()
         corrections = [] if is_full else list(self._corrections.due.values())
         if not (homes and (is_full or exits or wanted or corrections or self._needs_sync)):
@@ -252,9 +252,10 @@ class BatchSubmitter:
 
     def _poll(self) -> None:
         """Looks for the changes that no row update announces."""
-        self._needs_sync = True
-        self._resize_window()
-        for job in self._jobs.values():
+        if self._batches or self._is_admitting:
+            self._needs_sync = True
+            self._resize_window()
+        for job in filter(None, map(self._jobs.get, self._due.take())):
             self._check(job)
 
     def _resize_window(self) -> None:
@@ -297,6 +298,8 @@ class BatchSubmitter:
                 batch.jobs[index] = self._jobs[job.id] = job
                 batch.waiting.add(index)
                 self._check(job)
+        for job in batch.jobs.values() if is_cancelled else ():
+            self._due.add(job.id, job.name)
         if is_cancelled or avoids_others:
             self._polled_ms = 0
         if state.startable:
@@ -330,6 +333,8 @@ class BatchSubmitter:
         if job in self._exits:
             return
         batch, row = job.batch, self._stored(job)
+        if row is None or row.state != "running" or batch.kill_reason is not None:
+            self._due.add(job.id, job.name)
         if row is None:
             if job.task is None:
                 self._spawn(job, self._create(job))

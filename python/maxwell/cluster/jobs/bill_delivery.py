@@ -62,13 +62,13 @@ class BillSender:
             change = without_attempt(attempt)
         self._member.reconciler.amend(row.name, row.id, change)
 
-    async def send_overdue(self) -> None:
-        """Bills the attempts whose exit was not observed."""
+    async def send_overdue(self, names: list[str]) -> None:
+        """Bills those attempts of the named jobs whose exit was not observed."""
         reconciler = self._member.reconciler
         attempts = reconciler.attempts
         overdue = [
             (row, attempt)
-            for row in reconciler.unsettled.values()
+            for row in filter(None, map(reconciler.unsettled.get, names))
             for attempt in row.lives
             if attempt.node == self._member.name
             and (row.state in ("waiting", "ended") or row.fence != attempt.fence)

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cluster.core.actions import Amendment
+    from maxwell.cluster.core.due_jobs import DueJobs
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.storage.uploads import UploadStore
@@ -55,14 +55,25 @@ class JobFiles:
         self._member = member
         self._uploads = uploads
         self.replicas: Final = FileReplicas(member)
-        self.results: Final = ResultDelivery(member)
         self._downloads: dict[str, asyncio.Task[None]] = {}
-        self._pinned: dict[tuple[str, str], list[str]] = {}
-        """The files that are protected from expiry, by their job's ID and current archive."""
+        self._pinned: dict[str, tuple[str, list[str]]] = {}
+        """Each job's current archive, and its files that are protected from expiry, by job ID."""
+        self._unchecked: dict[str, JobRow] = {}
+        """The due jobs, until a pass has pinned and replicated all of their files."""
+        self._template_ids: set[str] = set()
         self.batch_templates: list[JobRow] = []
         """The templates of this node's batches, whose files queued jobs still need."""
         self.retry_inputs: dict[str, JobRow] = {}
         """The same for the directories of the batches that may be retried, by name."""
+
+    @cached_property
+    def results(self) -> ResultDelivery:
+        """The delivery of results. It follows all rows, so an instance `with_store` has none."""
+        return ResultDelivery(self._member)
+
+    @cached_property
+    def _due(self) -> DueJobs:
+        return self._member.reconciler.due_jobs()
 
     def with_store(self, uploads: UploadStore) -> JobFiles:
         """Returns an instance that downloads to another store."""
@@ -173,9 +184,7 @@ class JobFiles:
         cleanup_at_s, repair_at_s = clock.monotonic_s() + FIRST_CLEANUP_S, 0.0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            unsettled = member.reconciler.unsettled.values()
-            rows = [row for row in unsettled if row.state != "ended" or row.folder_at]
-            rows += (*self.batch_templates, *self.retry_inputs.values())
+            rows = self._due_rows()
             await self._pin(rows)
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
@@ -183,39 +192,53 @@ class JobFiles:
                 continue
             if clock.monotonic_s() >= cleanup_at_s:
                 cleanup_at_s = clock.monotonic_s() + CLEANUP_S
-                needed = {*itertools.chain(*self._pinned.values())}
+                needed = {digest for _, digests in self._pinned.values() for digest in digests}
                 self.replicas.forget_except(needed)
                 await asyncio.to_thread(self._uploads.unpin_except, needed)
                 await asyncio.to_thread(member.directories.expire)
-            if rows and clock.monotonic_s() >= repair_at_s and not await self._repair(rows):
+            if clock.monotonic_s() < repair_at_s:
+                continue
+            if await self._repair(rows):
+                self._unchecked.clear()
+            else:
                 repair_at_s = clock.monotonic_s() + REPAIR_RETRY_S
 
+    def _due_rows(self) -> list[JobRow]:
+        """Returns the jobs and templates to check, and forgets those that need no files."""
+        for job_id, row in self._due.take().items():
+            if row and (row.state != "ended" or row.folder_at):
+                self._unchecked[job_id] = row
+            else:
+                self._unchecked.pop(job_id, None)
+                self._pinned.pop(job_id, None)
+        templates = {row.id: row for row in (*self.batch_templates, *self.retry_inputs.values())}
+        for template_id in self._template_ids - templates.keys():
+            self._pinned.pop(template_id, None)
+        self._template_ids = set(templates)
+        return [*self._unchecked.values(), *templates.values()]
+
     async def _pin(self, rows: list[JobRow]) -> None:
-        pinned, new = dict[tuple[str, str], list[str]](), set[str]()
+        pinned, new = dict[str, tuple[str, list[str]]](), set[str]()
         for row in rows:
-            key = (row.id, row.folder)
-            pinned[key] = self._pinned.get(key, [])
-            if key not in self._pinned:
+            if row.id not in self._pinned or self._pinned[row.id][0] != row.folder:
+                digests: list[str] = []
                 with log_errors(f"listing the files of job {row.name}"):
-                    pinned[key] = digests_of(row)
-                new.update(pinned[key])
+                    digests = digests_of(row)
+                pinned[row.id] = row.folder, digests
+                new.update(digests)
         if new:
             await asyncio.to_thread(self._uploads.pin, new)
-        self._pinned = pinned
+        self._pinned |= pinned
 
     async def _repair(self, rows: list[JobRow]) -> bool:
         """Renews replicas and replaces lost ones. Returns False if any is still missing."""
         reconciler, failed = self._member.reconciler, set[str]()
-        pinned = {*itertools.chain(*self._pinned.values())}  # A batch's jobs share their files.
-        copied = set(filter(self.replicas.node_of, pinned))
         for row in rows if reconciler.group else ():
-            digests = self._pinned[row.id, row.folder]
+            digests = self._pinned[row.id][1]
             if row.state == "ended":
                 is_waiting = row.folder != row.sent and not self._is_up(row.directory_node)
                 is_covered = row.schema >= RESULTS_SCHEMA and has_kept_result(row)
                 digests = [row.folder] if is_waiting and not is_covered else []
-            if copied.issuperset(digests):
-                continue
             due = [d for d in digests if d not in failed and not self.replicas.node_of(d)]
             if not (due and self.is_responsible(row)):
                 continue

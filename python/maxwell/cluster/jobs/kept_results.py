@@ -114,8 +114,8 @@ class KeptResults:
         return replace(process, warnings=(*process.warnings, wait[1])) if wait else process
 
     def _require_no_absent_peer(self) -> None:
-        for name, node in sorted(self._member.reconciler.nodes.items()):
-            if not (node.is_up or node.is_removed or name == self._member.name):
+        for name, node in sorted(self._member.reconciler.members.items()):
+            if not (node.is_up or name == self._member.name):
                 raise NodeError(
                     f"node {name} is down; start it, or run `maxwell node rm {name}`",
                     code=UNREACHABLE,

@@ -66,6 +66,7 @@ class RemoteBilling:
         self._starting: set[str] = set()
         self._urgent: set[str] = set()
         """The names of the jobs that cannot wait for the next poll."""
+        self._due = member.reconciler.due_jobs()
         self._wakeup = asyncio.Event()
         member.job_listeners.append(self._on_row)
 
@@ -184,6 +185,7 @@ class RemoteBilling:
         try:
             if row.grants:
                 self._next_grants.setdefault(row.id, (row.home, row.grants[0]))
+                self._due.add(row.id, row.name)
                 balance = await self.balance(row.account)
                 if balance < AMPLE_FUNDS * self.shares.starting_credits[row.account]:
                     await self._take_back(row)
@@ -247,21 +249,27 @@ class RemoteBilling:
 
     async def poll(self) -> None:
         """Runs one pass of the billing loop."""
-        reconciler, homes = self._member.reconciler, self.homes
+        homes, due = self.homes, self._due.take()
         self.shares.keep_only(homes)
-        await self._maintain_all(reconciler.unsettled.values())
-        self._long_running = {r.id for r in reconciler.unsettled.values() if r.state == "running"}
-        await self._sender.send_overdue()
-        await self._release_abandoned()
-        for home in filter(self.holds, homes):
-            pending = [*self._held, *(share for _, share in self._next_grants.values())]
-            await self.shares.sweep(home, pending)
-
-    async def _release_abandoned(self) -> None:
-        """Refunds reservations that no job's row refers to."""
         # A new job replaces the row of a finished job with the same name.
-        gone = self._next_grants.keys() - {r.id for r in self._member.reconciler.unsettled.values()}
+        gone = [job for job, row in due.items() if row is None and job in self._next_grants]
         unused = [self._next_grants.pop(job) for job in gone]
+        await self._maintain_all(rows := [row for row in due.values() if row])
+        self._long_running.difference_update(due)
+        self._long_running.update(row.id for row in rows if row.state == "running")
+        for row in rows:
+            has_old_bill = any(attempt.fence != row.fence for attempt in row.lives)
+            if row.state != "running" or has_old_bill or self._is_due(row):
+                self._due.add(row.id, row.name)
+        await self._sender.send_overdue([row.name for row in rows])
+        await self._release_abandoned(unused)
+        for home in filter(self.holds, homes):
+            if self.shares.is_sweep_due(home):
+                pending = [*self._held, *(share for _, share in self._next_grants.values())]
+                await self.shares.sweep(home, pending)
+
+    async def _release_abandoned(self, unused: list[tuple[str, str]]) -> None:
+        """Refunds reservations that no job's row refers to. `unused` has homes and shares."""
         await self.shares.release([share for home, share in unused if self.holds(home)])
         for grant, is_unused in list(self._held.items()):
             if await is_unused():

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 SWEEP_INTERVAL_MS: Final = 10_000
 """A share is refunded if two sweeps in a row find it unused. A write times out in half of this."""
+SWEEP_MS_PER_JOB: Final = 20
+"""Lengthens the interval on a node with many jobs, which bounds the cost of listing shares."""
 IN_TRANSIT_MS: Final = 30_000
 """The time for a new share to reach its job's row, which is longer than a registration may take."""
 INSUFFICIENT_FUNDS: Final = "MX1301"
@@ -120,15 +122,19 @@ class ReservationClient:
         self._ranges = {id_: held for id_, held in self._ranges.items() if held[0].home in homes}
         self._sweeps = {home: sweep for home, sweep in self._sweeps.items() if home in homes}
 
+    def is_sweep_due(self, home: str) -> bool:
+        """Returns whether enough time has passed since a home's last `sweep`."""
+        jobs, last = len(self._member.reconciler.unsettled), self._sweeps.get(home)
+        interval_ms = max(SWEEP_INTERVAL_MS, SWEEP_MS_PER_JOB * jobs)
+        return last is None or self._member.now_ms() - last[0] >= interval_ms
+
     async def sweep(self, home: str, pending: Iterable[str]) -> None:
-        """Refunds the shares that a crash or takeover left behind, if a sweep is due.
+        """Refunds the shares that a crash or takeover left behind. Check `is_sweep_due` first.
 
         The cache must have all of the home's rows. `pending` may still be written to one.
         """
         now_ms = self._member.now_ms()
         swept_ms, suspects = self._sweeps.get(home, (None, set[str]()))
-        if swept_ms is not None and now_ms - swept_ms < SWEEP_INTERVAL_MS:
-            return
         ranges = [shares for template, shares in self._ranges.values() if template.home == home]
         ahead = {share for shares in ranges for share in shares}
         listing = await self._engine.request(ListShares(self._engine_name(home)), Shares)

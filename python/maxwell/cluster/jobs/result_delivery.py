@@ -78,6 +78,7 @@ class ResultDelivery:
         self._retry_at_ms: dict[str, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_batch_exits = asyncio.Event()
+        self._due = member.reconciler.due_jobs()
         member.job_listeners.append(self._on_row)
 
     def _on_row(self, name: str) -> None:
@@ -159,8 +160,10 @@ class ResultDelivery:
             self._has_batch_exits.clear()
             if not (member.is_connected and member.reconciler.has_lease(member.now_ms())):
                 continue  # This node's view of the jobs may be stale.
-            rows = member.reconciler.unsettled.values()
+            rows = filter(None, self._due.take().values())
             ended = {row.id: row for row in rows if row.state == "ended" and row.folder_at}
+            for id_, row in ended.items():
+                self._due.add(id_, row.name)
             self._delete([self._finished.pop(id_) for id_ in self._finished.keys() - ended.keys()])
             now_ms = member.now_ms()
             self._retry_at_ms = {id_: ms for id_, ms in self._retry_at_ms.items() if ms > now_ms}
@@ -266,7 +269,7 @@ class ResultDelivery:
             return [download_advice(row.batch or row.name)]
         for name in result_nodes(row):
             node = self._member.reconciler.nodes.get(name)
-            if node is not None and node.is_up and node.schema_max >= QUEUE_SCHEMA:
+            if node is not None and node.is_up:
                 with suppress(MaxwellError):
                     await self._send(name, ReplicationRequest([], undelivered=[row.folder]))
                     where = f"on node {name} in STATE/{undelivered_path(row.folder)}"

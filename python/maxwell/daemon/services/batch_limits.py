@@ -47,20 +47,28 @@ def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
 
 
 def total_has_room(
-    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int, withheld_microusd: int = 0
+    config: ProcessConfig,
+    cursor: BatchCursor,
+    spent_microusd: int,
+    withheld_microusd: int = 0,
+    *,
+    oldest: int,
 ) -> bool:
-    """Returns whether the total is likely to cover one more task after those that are running."""
+    """Returns whether the total is likely to cover one more task after those that are running.
+
+    `oldest` is the lowest active index, or 0 if there is none.
+    """
     if (limit := config.total_spend_max_microusd) is None:
         return True
     left, active = limit - spent_microusd - withheld_microusd, len(cursor.active)
     needed = expected_cost_microusd(cursor, spent_microusd) * (1 + RUNNING_FACTOR * active)
     if needed <= left and left > 0 and active < _trusted_jobs(config, cursor, left):
         return True
-    return _covers_the_rest(config, cursor, spent_microusd, left)
+    return _covers_the_rest(config, cursor, spent_microusd, left, oldest)
 
 
 def _covers_the_rest(
-    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int, left_microusd: int
+    config: ProcessConfig, cursor: BatchCursor, spent_microusd: int, left_microusd: int, oldest: int
 ) -> bool:
     """Returns whether the total is likely to cover all tasks, so that none need wait for another.
 
@@ -68,7 +76,7 @@ def _covers_the_rest(
     first. The margin is two standard errors, for costs whose deviation equals their mean.
     """
     active = len(cursor.active)
-    overtakers = cursor.last_index + 1 - min(cursor.active, default=0) - active
+    overtakers = cursor.last_index + 1 - oldest - active
     samples = cursor.paying_tasks - overtakers
     if samples < _SAMPLES_MIN or active >= samples * _JOBS_PER_SAMPLE:
         return False

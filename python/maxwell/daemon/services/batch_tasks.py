@@ -297,7 +297,7 @@ class BatchTasks:
             has_room = queues.next_step(config, spent) is not None
             cost = queues.least_cost_microusd(config.count)
         else:
-            has_room = total_has_room(config, cursor, spent)
+            has_room = total_has_room(config, cursor, spent, oldest=0)
         if not has_room:
             reason = total_exhausted(config, cursor, spent, attempt_microusd=cost).reason
             raise ConfigError(

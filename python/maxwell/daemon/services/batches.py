@@ -107,6 +107,8 @@ class _Batch:
     """The task that `queues` chose last."""
     taken: list[int] = field(default_factory=list[int])
     """The indexes that `sync` has taken and not yet reported."""
+    lowest_index: int = 0
+    """No active index is lower, unless the batch escalates."""
 
     @property
     def config(self) -> ProcessConfig:
@@ -124,6 +126,15 @@ class _Batch:
     @property
     def has_free_slot(self) -> bool:
         return len(self.cursor.active) < (self.config.parallel or 0)
+
+    def oldest(self) -> int:
+        """Returns the lowest active index, or 0. All calls together pass each index once."""
+        if not (active := self.cursor.active):
+            return 0
+        self.lowest_index = self.lowest_index or min(active)
+        while self.lowest_index not in active and self.lowest_index < self.cursor.last_index:
+            self.lowest_index += 1
+        return self.lowest_index
 
     def is_delayed(self, clock: Clock) -> bool:
         """Returns whether the start delay is still running. A clock step does not lengthen it."""
@@ -474,6 +485,7 @@ class BatchManager:
             self._cursors.deactivate(batch.number, batch.config, batch.cursor.active)
             self._cursors.activate(batch.number, batch.config, cursor.active)
             batch.cursor, batch.synced = cursor, None  # Waiting clients follow its number.
+            batch.lowest_index = 0
             batch.queues = self.tasks.step_queues(name, cursor)
             totals = [one.total_spend_max_microusd or 0 for one in (batch.config, template.config)]
             if min(totals) < max(totals):  # One of the two nodes has raised it.
@@ -618,7 +630,7 @@ class BatchManager:
         spent, withheld = totals.spent_microusd(name), totals.withheld_microusd.get(name, 0)
         if batch.queues is not None:
             return self._next_step(batch.config, batch.queues) is not None
-        return total_has_room(batch.config, batch.cursor, spent, withheld)
+        return total_has_room(batch.config, batch.cursor, spent, withheld, oldest=batch.oldest())
 
     def _check_total(self, batch: _Batch) -> bool:
         """Returns whether the total covers another job. Cancels the rest if it never will."""
