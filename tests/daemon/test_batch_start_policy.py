@@ -66,6 +66,15 @@ def test_small_total_finishes_the_tasks_that_it_covers(covered):
     assert simulate([30] * 100, covered * 30 * CENT)[0] >= 0.85
 
 
+@pytest.mark.parametrize("active", [150, 9_999])
+def test_first_calls_of_a_wide_batch_do_not_stop_its_starts(active):
+    total = 200 * CENT * (active + 1)
+    config = SimpleNamespace(total_spend_max_microusd=total, spend_max_microusd=total, count=10_000)
+    cursor = BatchCursor(last_index=active, active=set(range(1, active + 1)))
+    assert total_has_room(config, cursor, active * CENT, oldest=1)
+    assert not total_has_room(config, cursor, active * 3 * CENT, oldest=1)
+
+
 def test_sufficient_total_starts_the_rest_after_the_first_tasks():
     useful, rounds = simulate([6] * 150, 2 * 150 * 6 * CENT)
     assert (useful, rounds) == (0.5, [18] * 7 + [132] * 7)

@@ -25,6 +25,11 @@ ASSUMED_COST_MICROUSD: Final = 1_000_000
 """What a task may cost before any has ended: about twice the mean of recorded SWE-bench runs."""
 RUNNING_FACTOR: Final = 3
 """The mean costs kept for a running task. Long tasks accumulate among those that are running."""
+_RUNNING_PER_SAMPLE: Final = 32
+"""Running tasks count as at least one sample for every this many.
+
+Otherwise, the first to end would be expected to cost what thousands have spent together.
+"""
 _FIRST_JOBS_MIN: Final = 2
 _JOBS_PER_SAMPLE: Final = 10
 """Bounds the jobs that start on the strength of one task, in case the list begins cheaply."""
@@ -41,9 +46,8 @@ def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
     The first tasks to end are the cheap ones, so what the others have spent counts as well.
     Unconfirmed costs do not, because they are whole reservations.
     """
-    return max(0, spent_microusd - total(cursor.models).unconfirmed_microusd) // max(
-        1, cursor.paying_tasks
-    )
+    samples = max(1, cursor.paying_tasks, len(cursor.active) // _RUNNING_PER_SAMPLE)
+    return max(0, spent_microusd - total(cursor.models).unconfirmed_microusd) // samples
 
 
 def total_has_room(
