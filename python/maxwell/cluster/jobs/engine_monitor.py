@@ -29,6 +29,8 @@ ANSWER_MS_MAX: Final = 1_000
 SAMPLE_INTERVAL_S: Final = 0.25
 SAMPLE_S_PER_PROCESS: Final = 0.002
 """Lengthens the interval on a node with many processes, which bounds the cost of listing them."""
+QUIET_S_PER_PROCESS: Final = 0.02
+"""Lengthens it further, until a process starts or exits, while no job waits for a sample."""
 
 
 class EngineMonitor:
@@ -111,21 +113,28 @@ class EngineMonitor:
                 if p.outcome is None and p.pid not in self._exited
             }
             self._member.reconciler.capacity.on_sample(loads, self._host.available_memory_bytes())
-            await self._poll_batch_room()
+            is_paced = await self._poll_batch_room()
             self._member.wake()
-            if not processes:
+            if not processes or (self._has_room() and not is_paced):
+                quiet_s = min(METRICS_INTERVAL_S, QUIET_S_PER_PROCESS * len(processes))
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(METRICS_INTERVAL_S):
+                    async with asyncio.timeout(quiet_s or METRICS_INTERVAL_S):
                         await self._has_processes.wait()
             await asyncio.sleep(max(SAMPLE_INTERVAL_S, SAMPLE_S_PER_PROCESS * len(processes)))
 
-    async def _poll_batch_room(self) -> None:
+    def _has_room(self) -> bool:
+        capacity, queue = self._member.reconciler.capacity, self._member.reconciler.queue
+        return capacity.fits(1, 0, capacity.free()) and not (queue.held or queue.skipped)
+
+    async def _poll_batch_room(self) -> bool:
+        """Returns whether the provider's limits decide when some batch's jobs start."""
         pacing = self._member.reconciler.capacity.pacing
         room = BatchRoom({})
         if (active := pacing.question()) or pacing.may_be_refused:
             with suppress(MaxwellError):
                 room = await self._engine.request(GetBatchRoom(active), BatchRoom)
         pacing.on_answer(room.starts, room.refused)
+        return bool(active or room.refused)
 
     def _is_sleeping(self, process: api.Process) -> bool:
         if process.paused or process.state != "pending":
