@@ -44,7 +44,7 @@ class Node:
         self.state = world.root / name / "state"
         self.shared_directory = world.root / name / "shm"
         self.shared_directory.mkdir(parents=True)
-        self.config = parse_node({"cells": 2, **settings}, source=Source("simulation"), cpus=4)
+        self.config = parse_node({"cells": 2, **settings}, source=Source("simulation"), cpus=16)
         self.first_budget_uj = self.config.budget_uj or 0
         self.clock = SimulatedClock(self.loop, name, world.unix_s)
         self.disk = Disk(lambda: self._on_commit(is_durable=False), self._on_durable)

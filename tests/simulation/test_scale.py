@@ -25,8 +25,11 @@ CALL = Call(Amount(J, 10_000), Amount(2 * J, 12_000), duration_s=2)
 PERIOD_S = 10
 WINDOW_S = math.lcm(PERIOD_S, REPORT_INTERVAL_S)
 """Has whole periods of every agent's calls and of every node's reports."""
-STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 6
-AGENT = Script((*STEPS, Write("result.{MAXWELL_INDEX}.{MAXWELL_FENCE}")))
+STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 4
+RESULT = Write("result.{MAXWELL_INDEX}.{MAXWELL_FENCE}")
+AGENT = Script((*STEPS, RESULT))
+STEP_S = (0.005, 0.015)
+"""The reaction time of a busy engine, in which several requests arrive."""
 
 
 class LinearAudit(Audit):
@@ -80,19 +83,21 @@ async def watch(world, counts):
         world.trace.clear()
 
 
-def messages_per_call(node_count, agent_count):
+def cost_per_call(node_count, agent_count):
     """Runs a batch through the loss of a node. Measures while all of its agents are running."""
     world, counts = World(), Counter()
     world.audit = LinearAudit(world, counts)
     send = Pipe.send
 
     def count(pipe, delay_s, function, *args):
-        counts["messages"] += bool(args) and isinstance(args[-1], Message)
+        if args and isinstance(message := args[-1], Message):
+            counts["messages"] += 1
+            counts["reads"] += ".GET." in message.subject
         send(pipe, delay_s, function, *args)
 
     async def scenario(world):
         names = [f"n{number}" for number in range(node_count)]
-        home, *workers = await world.cluster(*names, cells=4, budget="100000 kJ")
+        home, *workers = await world.cluster(*names, cells=16, budget="1000000 kJ")
         await drain(home)
         counts.clear()
         home.engine_process.surroundings = CpuMeter(counts, "home_engine_us")
@@ -100,10 +105,10 @@ def messages_per_call(node_count, agent_count):
         watcher = asyncio.create_task(watch(world, counts))
         terms = {"count": agent_count, "parallel": agent_count, "restart": "lost"}
         batch = await world.submit(
-            home, "agents", AGENT, kind="carried", total_spend_max=f"{2 * agent_count} USD", **terms
+            home, "agents", AGENT, kind="carried", total_spend_max=f"{5 * agent_count} USD", **terms
         )
         await world.until(lambda: len(batch.members) == agent_count, interval_s=1)
-        await asyncio.sleep(PERIOD_S)
+        await asyncio.sleep(REPORT_INTERVAL_S)
         before = counts.copy()
         await asyncio.sleep(WINDOW_S)
         window, placed = counts - before, Counter(running(world).values())
@@ -111,6 +116,8 @@ def messages_per_call(node_count, agent_count):
         assert placed.total() == agent_count
 
         lost = max(workers, key=lambda node: placed[node.name])
+        for job in batch.members.values():  # Keeps the other nodes from idling for long.
+            job.script = Script((CALL, RESULT))
         lost.destroy()
         assert (await world.wait(batch)).batch.succeeded == agent_count
         show(f"{node_count} nodes, per task with its calls", counts, agent_count)
@@ -120,9 +127,9 @@ def messages_per_call(node_count, agent_count):
         assert sorted(results) == list(range(1, agent_count + 1))
         for node in world.survivors:
             node.ledger.check({})
-        return window["messages"] / window["calls"]
+        return {key: count / window["calls"] for key, count in window.items()}
 
-    with patch.object(Pipe, "send", count):
+    with patch.object(Pipe, "send", count), patch("simulation.node.STEP_S", STEP_S):
         return world.run(scenario)
 
 
@@ -130,5 +137,8 @@ def messages_per_call(node_count, agent_count):
 @pytest.mark.timeout(4 * 3_600)
 def test_ten_thousand_agents_on_a_hundred_nodes():
     raise_descriptor_limit()
-    few = messages_per_call(10, 10_000 * 9 // 99)  # As many for each node that runs jobs.
-    assert messages_per_call(100, 10_000) <= few
+    few = cost_per_call(10, 10_000 * 9 // 99)  # As many for each node that runs jobs.
+    many = cost_per_call(100, 10_000)
+    assert many["messages"] <= few["messages"]
+    # A node rereads rows at a bounded rate, which favours the larger cluster.
+    assert many["messages"] - 2 * many["reads"] <= few["messages"] - 2 * few["reads"]

@@ -3,7 +3,7 @@
 There is no auction: runnable jobs share the cores equally, at the reserve price.
 """
 
-from copy import copy
+from functools import cache
 
 import msgspec
 
@@ -27,6 +27,7 @@ Slot = msgspec.defstruct(
     "Slot", [(name, int, 0) for name in dir(NativeSlot) if not name.startswith("_")], gc=False
 )
 _EMPTY = Slot()
+_rent_per_second = cache(rent_per_second)
 
 
 class Slots:
@@ -59,15 +60,15 @@ class Slots:
         self._watched[index] = seen, rent
 
     def take_changed(self):
-        def has_changed(now, seen, rent):
-            is_active = (now.state, now.funded, now.cpu_ns) != (
-                seen.state,
-                seen.funded,
-                seen.cpu_ns,
-            )
-            return is_active or now.rent - seen.rent > rent
-
-        changed = [i for i, watch in self._watched.items() if has_changed(self.read(i), *watch)]
+        read = self.published.get
+        changed = [
+            index
+            for index, (seen, rent) in self._watched.items()
+            if (now := read(index, _EMPTY)).state != seen.state
+            or now.funded != seen.funded
+            or now.cpu_ns != seen.cpu_ns
+            or now.rent - seen.rent > rent
+        ]
         for index in changed:
             del self._watched[index]
         return changed
@@ -85,7 +86,7 @@ class _Job:
     @property
     def runway(self):
         """A second of rent, which CPU time and model calls leave in a purse."""
-        return rent_per_second(self.slot.memory_bytes)
+        return _rent_per_second(self.slot.memory_bytes)
 
 
 class _Cell:
@@ -243,10 +244,11 @@ class ScriptedCells(CellPool):
         runnable = []
         for job in list(self._jobs.values()):
             slot = job.slot
-            if not self._charge_rent(job, round(job.runway * elapsed_s)):
+            runway = job.runway
+            if not self._charge_rent(job, round(runway * elapsed_s)):
                 continue
             job.attempt.wait(SLICE_S)
-            if slot.purse <= max(job.runway, job.pause_reserve):
+            if slot.purse <= max(runway, job.pause_reserve):
                 slot.state = PAUSED if job.pause_reserve else BROKE
             elif self._slots.is_lease_expired(job.index, now_ms):
                 slot.state = BLOCKED
@@ -311,7 +313,7 @@ class ScriptedCells(CellPool):
         self._emit(job.cell, event)
 
     def _publish(self, job):
-        self._slots.published[job.index] = copy(job.slot)
+        self._slots.published[job.index] = msgspec.structs.replace(job.slot)
 
     def _emit(self, cell, event):
         cell.events.append(event)
