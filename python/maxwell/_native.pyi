@@ -12,6 +12,7 @@ Tensors are little-endian int16, batch first, row-major.
 import builtins
 from collections.abc import Callable
 from os import PathLike
+from ssl import MemoryBIO, SSLError
 from typing import Final, final
 
 __all__ = [
@@ -32,7 +33,10 @@ __all__ = [
     "SecretVector",
     "Slot",
     "Slots",
+    "SocketReader",
+    "StreamRounds",
     "TextRelay",
+    "TlsReader",
     "TransformerEngine",
     "TransformerProver",
     "TransformerSession",
@@ -698,11 +702,63 @@ class TextRelay:
     def unsent(self) -> bytes | None:
         """The bytes that the client's socket did not take."""
 
-    def forward(self, data: bytes) -> int | None:
-        """Takes all of `data` or none. Returns the bytes taken if the relay must end, else None."""
-
     def flush(self) -> None:
         """Passes the remaining events to `digest`."""
 
     def silent_s(self) -> float:
         """Returns the time since the latest event, or since the relay was created."""
+
+@final
+class TlsReader:
+    """The receiving half of a TLS session, given its input and its `read` method."""
+
+    def __new__(cls, incoming: MemoryBIO, read: Callable[[int], bytes]) -> TlsReader: ...
+    @property
+    def is_closed(self) -> bool: ...
+    @property
+    def error(self) -> SSLError | None:
+        """The alert or the corrupt record that ended the session."""
+
+    def decrypt(self, received: bytes) -> bytes:
+        """Returns the content of the records that are now complete."""
+
+@final
+class SocketReader:
+    """Reads and decrypts a socket, which must stay open while it is read."""
+
+    relay: TextRelay | None
+    """Takes the data. It is removed when it declines some, or its client falls behind."""
+
+    def __new__(cls, descriptor: int, sessions: list[TlsReader]) -> SocketReader: ...
+    @property
+    def end_errno(self) -> int | None:
+        """Why the connection has ended; 0 for an orderly close."""
+
+    def read(self) -> tuple[bytes | None, bool] | None:
+        """Reads once, and returns None unless the caller must act.
+
+        The first value is any data for the caller; empty if only the relay has ended. The second is
+        whether the socket or a session may have ended, or a session may owe a reply.
+        """
+
+@final
+class StreamRounds:
+    """A set of sockets. Its descriptor is readable when one of them is."""
+
+    def __new__(cls, streams_min: int, period_ms: int) -> StreamRounds: ...
+    def add(self, reader: SocketReader) -> None: ...
+    def remove(self, descriptor: int) -> None: ...
+    def fileno(self) -> int: ...
+    def pause_s(self) -> float | None:
+        """Returns the time until the next round; None if it is due as soon as there is data."""
+
+    def run_round(self) -> list[tuple[int, tuple[bytes | None, bool]]]:
+        """Reads each readable socket. Returns descriptors, with results of `SocketReader.read`."""
+
+    def run(
+        self, other: int, timeout_s: float
+    ) -> tuple[list[tuple[int, tuple[bytes | None, bool]]], float]:
+        """Runs rounds until one has results, or the open descriptor `other` is readable.
+
+        The second value is the number of seconds that the rounds took.
+        """

@@ -103,30 +103,6 @@ impl TextRelay {
         }
     }
 
-    fn forward(&mut self, py: Python<'_>, data: &[u8]) -> PyResult<Option<usize>> {
-        let content = if self.is_chunked { http_chunks::decode(data) } else { Some(data.to_vec()) };
-        let Some(content) = content else { return Ok(Some(0)) };
-        let run = self.template.get().0.match_run(&content);
-        if run.received_bytes < content.len() || run.forwarded.is_empty() {
-            return Ok(Some(0));
-        }
-        self.heard_at = Instant::now();
-        self.text_bytes += run.text_bytes;
-        self.template.get().0.collect(&content, &mut self.undigested);
-        let chunk = http_chunks::encode(&run.forwarded);
-        // The caller meets any error again when it writes `unsent`.
-        let sent = self.send.call1(py, (PyBytes::new(py, &chunk),));
-        let sent_bytes = sent.map_or(Ok(0), |count| count.extract::<usize>(py))?;
-        if sent_bytes < chunk.len() {
-            self.unsent = Some(PyBytes::new(py, &chunk[sent_bytes..]).unbind());
-            return Ok(Some(data.len()));
-        }
-        if self.undigested.iter().any(|gap| gap.len() > UNDIGESTED_BYTES_MAX) {
-            self.flush(py)?;
-        }
-        Ok(None)
-    }
-
     fn flush(&mut self, py: Python<'_>) -> PyResult<()> {
         if self.undigested.is_empty() {
             return Ok(());
@@ -138,5 +114,34 @@ impl TextRelay {
 
     fn silent_s(&self) -> f64 {
         self.heard_at.elapsed().as_secs_f64()
+    }
+}
+
+impl TextRelay {
+    /// Takes all of `data` or none. If the relay must end, returns what it has not taken.
+    pub(crate) fn forward(&mut self, py: Python<'_>, data: Vec<u8>) -> Option<Vec<u8>> {
+        let content = if self.is_chunked { http_chunks::decode(&data) } else { Some(data.clone()) };
+        let Some(content) = content else { return Some(data) };
+        let run = self.template.get().0.match_run(&content);
+        if run.received_bytes < content.len() || run.forwarded.is_empty() {
+            return Some(data);
+        }
+        self.heard_at = Instant::now();
+        self.text_bytes += run.text_bytes;
+        self.template.get().0.collect(&content, &mut self.undigested);
+        let chunk = http_chunks::encode(&run.forwarded);
+        // The caller meets any error again when it writes `unsent`.
+        let sent = self.send.call1(py, (PyBytes::new(py, &chunk),));
+        let sent_bytes = sent.and_then(|count| count.extract(py)).unwrap_or(0);
+        if sent_bytes < chunk.len() {
+            self.unsent = Some(PyBytes::new(py, &chunk[sent_bytes..]).unbind());
+            return Some(Vec::new());
+        }
+        if self.undigested.iter().any(|gap| gap.len() > UNDIGESTED_BYTES_MAX)
+            && let Err(error) = self.flush(py)
+        {
+            error.write_unraisable(py, None); // A bug must not cost the other streams their data.
+        }
+        None
     }
 }

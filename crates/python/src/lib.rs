@@ -1,5 +1,5 @@
-//! `maxwell._native`: Python bindings for the kernel, market, gateway and proofs crates. Only
-//! converts types and errors.
+//! `maxwell._native`: Python bindings for the kernel, market, gateway and proofs crates. It
+//! converts types and errors, and drives the gateway's Python sockets and TLS sessions.
 
 mod auction;
 mod bpf_maps;
@@ -11,8 +11,10 @@ mod guest_benchmark;
 mod hidden_input;
 mod module_validation;
 mod proofs;
+mod provider_reader;
 mod scheduler;
 mod shared_counters;
+mod stream_rounds;
 mod transformer;
 
 use pyo3::prelude::*;
@@ -34,6 +36,9 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<grants::Biscuit>()?;
     module.add_class::<gateway::EventTemplate>()?;
     module.add_class::<gateway::TextRelay>()?;
+    module.add_class::<provider_reader::TlsReader>()?;
+    module.add_class::<provider_reader::SocketReader>()?;
+    module.add_class::<stream_rounds::StreamRounds>()?;
     module.add_function(wrap_pyfunction!(gateway::outline_history, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;

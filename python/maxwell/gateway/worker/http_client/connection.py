@@ -4,30 +4,38 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import os
 import socket
 import sys
 import termios
+import time
+from contextvars import Context
 from typing import TYPE_CHECKING, Final, Protocol
 
+from maxwell._native import SocketReader
 from maxwell.gateway.worker.http_client.pacing import StreamPoller
 
 if TYPE_CHECKING:
-    from maxwell._native import TextRelay
+    from collections.abc import Sequence
+
     from maxwell.gateway.worker.http_client.tls import TlsSession
 
 _UNACKNOWLEDGED_MS_MAX: Final = 20_000
 _RESET_DELAY_S: Final = 0.05
 """How long a reset may trail the end of TLS."""
-_READ_BYTES: Final = 1 << 16
-_READ_BUFFER: Final = memoryview(bytearray(_READ_BYTES))
+_JOINED_BYTES_MAX: Final = 1 << 12
+_BATCH_BYTES: Final = 1 << 17
+"""The most of a body that is encrypted for one system call, so that it stays in the caches."""
 _WRITE_BYTES: Final = 1 << 19
-"""The most that is encrypted at once, so that a large body does not block the event loop."""
+"""The most that is written at once, so that a large body does not block the event loop."""
 
 
 class Receiver(Protocol):
     """The consumer of a connection's data: a response, or the pool while it is idle."""
 
     def on_data(self, data: bytes, /) -> None: ...
+
+    def on_alarm(self) -> None: ...
 
     def on_end(self, error: OSError | None, *, is_delivered: bool) -> None:
         """Takes the end of the connection. `error` is None if the provider closed it in order.
@@ -44,24 +52,23 @@ class ProviderConnection:
         self._sessions = sessions
         self._loop = asyncio.get_running_loop()
         self._poller: asyncio.AbstractEventLoop | StreamPoller | None = None
-        self._unsent: list[memoryview] = []
-        self._blocked = memoryview(b"")
-        """Encrypted bytes for which the socket had no room."""
+        self._unsent: bytes | memoryview = b""
+        self._records: Sequence[bytes | memoryview] = ()
+        """Encrypted bytes that precede `_unsent`."""
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_at = 0.0
         self._is_writing = False
         self._written_bytes = 0
         self._is_reused = self._has_paused = self._is_answered = False
-        self._received = b""
-        self._has_ended = False
         self._error: OSError | None = None
         self.receiver: Receiver | None = None
-        self.relay: TextRelay | None = None
-        """Takes the data instead of the receiver, until it declines some."""
+        self.reader: Final = SocketReader(connected.fileno(), [one.reader for one in sessions])
         self.read_with(self._loop)
 
     @property
     def is_sending(self) -> bool:
         """Whether some of the request has not been written."""
-        return bool(self._blocked or self._unsent)
+        return bool(self._records or self._unsent)
 
     def read_with(self, poller: asyncio.AbstractEventLoop | StreamPoller | None) -> None:
         """Chooses what watches the socket. None pauses reading."""
@@ -71,7 +78,7 @@ class ProviderConnection:
             self._poller.remove_reader(self._socket.fileno())
         self._poller = poller
         if isinstance(poller, StreamPoller):
-            poller.add(self._socket.fileno(), self)
+            poller.add(self._socket.fileno(), self.reader, self._deliver)
         elif poller is not None:
             poller.add_reader(self._socket.fileno(), self._read)
 
@@ -85,43 +92,70 @@ class ProviderConnection:
 
     def send(self, head: bytes, body: bytes) -> None:
         """Starts to write a request."""
-        pieces = (head + body,) if len(body) < _READ_BYTES * 2 else (head, body)
-        self._unsent.extend(map(memoryview, pieces))
+        if len(body) <= _JOINED_BYTES_MAX:
+            self._encrypt([head + body], is_large=False)
+        else:
+            view = memoryview(body)
+            self._unsent = view[_BATCH_BYTES:] or b""  # An empty view would keep the body.
+            self._encrypt([head, view[:_BATCH_BYTES]], is_large=bool(self._unsent))
         self._write()
+
+    def set_alarm(self, at: float) -> None:
+        """Calls the receiver's `on_alarm` by a monotonic time, and possibly sooner.
+
+        An earlier alarm is kept, so that most requests neither start nor cancel a timer.
+        """
+        if self._alarm is not None:
+            if self._alarm_at <= at:
+                return
+            self._alarm.cancel()
+        # The timer outlives the request, so it must not keep the request's context.
+        self._alarm = self._loop.call_later(at - time.monotonic(), self._ring, context=Context())
+        self._alarm_at = at
 
     def close(self) -> None:
         """Closes the socket without calling the receiver. Idempotent."""
-        self.receiver = self.relay = None
+        self.receiver = self.reader.relay = None
         self.read_with(None)
         self._watch_writable(False)
+        if self._alarm is not None:
+            self._alarm.cancel()
         self._socket.close()
 
+    def _ring(self) -> None:
+        self._alarm = None
+        if self.receiver is not None:
+            self.receiver.on_alarm()
+
     def _write(self) -> None:
-        budget_bytes = _WRITE_BYTES
-        while self.is_sending and budget_bytes > 0:
+        pause_at_bytes = self._written_bytes + _WRITE_BYTES
+        while (records := self._records) and self._written_bytes < pause_at_bytes:
             try:
-                if not self._blocked:
-                    self._blocked = memoryview(self._encrypt_next())
-                sent = self._socket.send(self._blocked)
+                sent = self._socket.sendmsg(records)
             except BlockingIOError:
                 break
             except OSError:
                 # The provider may have answered before it closed, so the reader reports the end.
                 self._watch_writable(False)
                 return
-            budget_bytes -= sent
             self._written_bytes += sent
-            self._blocked = self._blocked[sent:] or memoryview(b"")  # Frees the buffer.
-        self._watch_writable(self.is_sending)
+            if sent < sum(map(len, records)):
+                self._records = [b"".join(records)[sent:]]
+                break
+            self._records = records = ()
+            if unsent := self._unsent:
+                self._unsent = unsent[_BATCH_BYTES:] or b""
+                self._encrypt([unsent[:_BATCH_BYTES]], is_large=True)
+        if self._records or self._is_writing:
+            self._watch_writable(bool(self._records))
 
-    def _encrypt_next(self) -> bytes | memoryview:
-        piece = self._unsent.pop(0)
-        if len(piece) > _WRITE_BYTES:
-            self._unsent.insert(0, piece[_WRITE_BYTES:])
-        data: bytes | memoryview = piece[:_WRITE_BYTES]
-        for session in reversed(self._sessions):
-            data = session.encrypt(data)
-        return data
+    def _encrypt(self, pieces: Sequence[bytes | memoryview], *, is_large: bool) -> None:
+        try:
+            for session in reversed(self._sessions):
+                pieces = session.encrypt(pieces, is_large=is_large)
+        except OSError:
+            return  # The session has ended, which the reader reports.
+        self._records = [b"".join(self._records), *pieces] if self._records else pieces
 
     def _watch_writable(self, is_wanted: bool) -> None:
         if is_wanted and not self._is_writing:
@@ -131,39 +165,18 @@ class ProviderConnection:
         self._is_writing = is_wanted
 
     def _read(self) -> None:
-        self.receive()
-        self.decrypt()
-        self.deliver()
+        if delivery := self.reader.read():
+            self._deliver(*delivery)
 
-    # The steps of a read, each of which a `StreamPoller` takes for all of its sockets in turn.
-
-    def receive(self) -> None:
-        """Takes what the socket has."""
-        try:
-            self._received = _READ_BUFFER[: self._socket.recv_into(_READ_BUFFER)].tobytes()
-            self._has_ended = not self._received
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            self._has_ended, self._error = True, error
-
-    def decrypt(self) -> None:
-        """Decrypts what `receive` took."""
-        for session in self._sessions:
-            self._received = session.decrypt(self._received)
-            if session.needs_attention:
-                self._attend_to(session)
-
-    def deliver(self) -> None:
+    def _deliver(self, data: bytes | None, needs_attention: bool) -> None:
         """Passes the data, and any end of the connection, to the receiver."""
-        data, self._received = self._received, b""
-        if data and self.receiver is not None:
-            taken_bytes = 0 if self.relay is None else self.relay.forward(data)
-            if taken_bytes is not None:
-                self.relay = None
-                self.receiver.on_data(data[taken_bytes:])
-                self._is_answered = True
-        if not self._has_ended or self.receiver is None:
+        if self.receiver is None:
+            return
+        has_ended = needs_attention and self._attend()
+        if data is not None:
+            self.receiver.on_data(data)
+            self._is_answered = True
+        if not has_ended:
             return
         if self._is_reused and not self._is_answered and self._has_tls_closed():
             self.read_with(None)
@@ -172,7 +185,7 @@ class ProviderConnection:
             self._end()
 
     def _has_tls_closed(self) -> bool:
-        return self._error is None and any(session.is_closed for session in self._sessions)
+        return self._error is None and any(one.reader.is_closed for one in self._sessions)
 
     def _end(self) -> None:
         if (receiver := self.receiver) is not None:
@@ -180,12 +193,18 @@ class ProviderConnection:
             self.close()
             receiver.on_end(self._error, is_delivered=not is_lost)
 
-    def _attend_to(self, session: TlsSession) -> None:
-        if session.is_closed:
-            self._has_ended, self._error = True, self._error or session.error
-        else:
-            self._unsent.append(memoryview(b""))
-            self._write()
+    def _attend(self) -> bool:
+        """Sends any reply that TLS owes, and returns whether the connection has ended."""
+        if errno := self.reader.end_errno:
+            self._error = OSError(errno, os.strerror(errno))
+        has_ended = errno is not None
+        for session in self._sessions:
+            if session.reader.is_closed:
+                has_ended, self._error = True, self._error or session.reader.error
+            elif session.has_reply:
+                self._encrypt((), is_large=False)
+                self._write()
+        return has_ended
 
     def _is_request_lost(self) -> bool:
         if self.is_sending:

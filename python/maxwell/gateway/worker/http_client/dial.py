@@ -166,7 +166,7 @@ class _Link:
 
     async def _send(self, data: bytes) -> None:
         for session in reversed(self.sessions):
-            data = session.encrypt(data)
+            data = b"".join(session.encrypt([data]))
         await asyncio.get_running_loop().sock_sendall(self.socket, data)
 
     async def _receive(self) -> bytes:
@@ -174,7 +174,7 @@ class _Link:
         if not data:
             raise ConnectionResetError("the server closed the connection")
         for session in self.sessions:
-            data = session.decrypt(data)
-            if session.error is not None:
-                raise session.error
+            data = session.reader.decrypt(data)
+            if session.reader.error is not None:
+                raise session.reader.error
         return data

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import time
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from maxwell.gateway.worker.http_client.connection import ProviderConnection
 from maxwell.gateway.worker.http_client.dial import Dialer, basic_credentials, check_url, is_socks
@@ -30,6 +29,7 @@ _SAFE_KEEPALIVE_S: Final = 4.0
 _MARGIN_S: Final = 1.0
 _REMEMBERED_LIMITS: Final = 30
 _ORIGINS_MAX: Final = 1_000
+_TARGETS_MAX: Final = 128
 _STATED_TIMEOUT: Final = re.compile(r"timeout=(\d{1,6})")
 _IDEMPOTENT: Final = frozenset({"GET", "HEAD", "DELETE"})
 
@@ -46,10 +46,9 @@ class IdleLimits:
     def limit_s(self, origin: _Origin, keep_alive: str) -> float:
         """Returns how long to keep a connection, given its response's `Keep-Alive` header."""
         limit_s = _KEEPALIVE_S if origin[-1] is None else _SAFE_KEEPALIVE_S
-        observed_s, until = self._observed.get(origin, (0, 0))
-        if time.monotonic() < until:
-            limit_s = min(limit_s, observed_s)
-        stated = _STATED_TIMEOUT.search(keep_alive)
+        if (observed := self._observed.get(origin)) and time.monotonic() < observed[1]:
+            limit_s = min(limit_s, observed[0])
+        stated = keep_alive and _STATED_TIMEOUT.search(keep_alive)
         return min(limit_s, _before(int(stated[1]))) if stated else limit_s
 
     def on_closed(self, origin: _Origin, idle_s: float) -> None:
@@ -100,8 +99,8 @@ class UpstreamPool:
             ProviderError: the connection fails.
             TimeoutError: the provider is silent for `timeout_s`.
         """
-        head = _request_head(method, url, headers, len(body), proxy)
-        origin = url.scheme, url.raw_host, url.port, proxy
+        target = _target_of(method, url, proxy)
+        head, origin = _request_head(target, headers, len(body)), target.origin
         idle = self.idle.setdefault(origin, {})
         connection = next(reversed(idle)).take() if idle else None
         while True:
@@ -141,8 +140,8 @@ class _Idle:
     ) -> None:
         self._pool, self._origin, self._connection = pool, origin, connection
         self._since = time.monotonic()
-        limit_s = pool.limits.limit_s(origin, keep_alive)
-        self._timer = asyncio.get_running_loop().call_later(limit_s, self.abort)
+        self._ends_at = self._since + pool.limits.limit_s(origin, keep_alive)
+        connection.set_alarm(self._ends_at)
         connection.receiver = self
         pool.idle[origin][self] = pool.descriptors.spare[self] = None
         pool.descriptors.free -= 1
@@ -161,6 +160,12 @@ class _Idle:
     def on_data(self, data: bytes, /) -> None:
         self.on_end(None, is_delivered=True)  # Some servers send a 408 before they close.
 
+    def on_alarm(self) -> None:
+        if time.monotonic() < self._ends_at:
+            self._connection.set_alarm(self._ends_at)
+        else:
+            self.abort()
+
     def on_end(self, error: OSError | None, *, is_delivered: bool) -> None:
         self._pool.limits.on_closed(self._origin, time.monotonic() - self._since)
         self.abort()
@@ -169,7 +174,6 @@ class _Idle:
         pool = self._pool
         del pool.idle[self._origin][self], pool.descriptors.spare[self]
         pool.descriptors.free += 1
-        self._timer.cancel()
 
 
 def _before(close_s: float) -> float:
@@ -177,25 +181,43 @@ def _before(close_s: float) -> float:
     return max(close_s - _MARGIN_S, close_s / 2)
 
 
-def _request_head(
-    method: str, url: URL, headers: CIMultiDict[str], size_bytes: int, proxy: URL | None
-) -> bytes:
+class _Target(NamedTuple):
+    """The parts of a request that follow from its method, URL and proxy."""
+
+    origin: _Origin
+    first_lines: tuple[str, str]
+    credentials: str
+    proxy_credentials: str
+    has_body: bool
+
+
+@lru_cache(_TARGETS_MAX)
+def _target_of(method: str, url: URL, proxy: URL | None) -> _Target:
     check_url(url, "address")
-    target = url.raw_path_qs
+    host, path, proxy_credentials = url.host_port_subcomponent, url.raw_path_qs, ""
+    if proxy is not None and url.scheme == "http" and not is_socks(proxy):
+        path, proxy_credentials = f"http://{host}{path}", basic_credentials(proxy)
+    return _Target(
+        (url.scheme, url.raw_host, url.port, proxy),
+        (f"{method} {path} HTTP/1.1", f"Host: {host}"),
+        basic_credentials(url),
+        proxy_credentials,
+        has_body=method not in _IDEMPOTENT,
+    )
+
+
+def _request_head(target: _Target, headers: CIMultiDict[str], size_bytes: int) -> bytes:
     headers.setdefault("Accept", "*/*")
     headers.setdefault("User-Agent", "maxwell")
-    if credentials := basic_credentials(url):
-        headers.setdefault("Authorization", credentials)
-    if proxy is not None and url.scheme == "http" and not is_socks(proxy):
-        target = f"http://{url.host_port_subcomponent}{target}"
-        if credentials := basic_credentials(proxy):
-            headers["Proxy-Authorization"] = credentials
-    if size_bytes or method not in _IDEMPOTENT:
+    if target.credentials:
+        headers.setdefault("Authorization", target.credentials)
+    if target.proxy_credentials:
+        headers["Proxy-Authorization"] = target.proxy_credentials
+    if size_bytes or target.has_body:
         headers["Content-Length"] = str(size_bytes)
         headers.setdefault("Content-Type", "application/octet-stream")
-    lines = [f"{method} {target} HTTP/1.1", f"Host: {url.host_port_subcomponent}"]
-    lines += map(": ".join, headers.items())
-    head = ("\r\n".join(lines) + "\r\n\r\n").encode(errors="surrogateescape")
-    if not head.count(b"\n") == head.count(b"\r") == len(lines) + 1:
+    lines = [*target.first_lines, *map(": ".join, headers.items()), "\r\n"]
+    head = "\r\n".join(lines).encode(errors="surrogateescape")
+    if not head.count(b"\n") == head.count(b"\r") == len(lines):
         raise NotSent("a header, such as the API key, contains a line break")
     return head

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import time
 from typing import TYPE_CHECKING, Final, Protocol
@@ -15,6 +14,7 @@ from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, Pr
 from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import AsyncIterator, Callable
 
     from maxwell._native import TextRelay
@@ -45,6 +45,7 @@ class Response:
         release: takes the connection back with the `Keep-Alive` header, if it can be reused.
 
     Attributes:
+        status: the status code; 0 until the headers have arrived.
         received_bytes: the size of the body so far, except what took a shortcut.
         is_complete: whether the whole body has arrived.
     """
@@ -57,11 +58,10 @@ class Response:
         poller: StreamPoller,
         release: Callable[[ProviderConnection, str], object],
     ) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._loop = poller.loop
         self._connection: ProviderConnection | None = None
         self._timeout_s = timeout_s
-        self._timer: asyncio.TimerHandle | None = None
-        self._heard_at = time.monotonic()
+        self._heard_at = 0.0
         self._stream_poller = poller
         self._poller: asyncio.AbstractEventLoop | StreamPoller = self._loop
         self._release = release
@@ -75,13 +75,8 @@ class Response:
         self._is_between_chunks = False
         self._error: Exception | None = None
         self.headers = self._message.headers
-        self.received_bytes = 0
+        self.status = self.received_bytes = 0
         self.is_complete = False
-
-    @property
-    def status(self) -> int:
-        """The status code; 0 until the headers have arrived."""
-        return self._message.status
 
     @property
     def has_begun(self) -> bool:
@@ -108,7 +103,8 @@ class Response:
     def request(self, connection: ProviderConnection, head: bytes, body: bytes) -> None:
         """Takes over a connection, and sends the request."""
         self._connection, connection.receiver = connection, self
-        self._timer = self._loop.call_later(self._timeout_s, self._check_silence)
+        self._heard_at = time.monotonic()
+        connection.set_alarm(self._heard_at + self._timeout_s)
         connection.send(head, body)
 
     async def read_head(self) -> None:
@@ -155,7 +151,8 @@ class Response:
 
     def close(self) -> None:
         """Closes the connection, unless the response is complete. Idempotent."""
-        self._fail(ProviderError("the gateway closed the connection"))
+        if not self.is_complete:
+            self._fail(ProviderError("the gateway closed the connection"))
 
     # `Receiver`.
 
@@ -171,24 +168,37 @@ class Response:
                 kind = ProviderError if message.status else MalformedHead
                 self._fail(kind(f"the response is not valid HTTP: {error}"))
         if is_in_head:
+            self.status = message.status
             self._head_bytes += len(data)
             if not message.status and self._head_bytes > _HEAD_BYTES_MAX:
                 self._fail(MalformedHead("the response's headers are too long"))
-        self.received_bytes += len(body)
+        if body:
+            self.received_bytes += len(body)
+            self._buffered.append(body)
+            self._buffered_bytes += len(body)
+        if message.is_complete:
+            self._finish()
+            return
         # Only the end of a chunk puts exactly one line break after a line of the body.
         tail = body[-8:]
         self._is_between_chunks = (
             tail.endswith(b"\n") and not tail.isspace() and data.endswith(tail + b"\r\n")
         )
-        if body:
-            self._buffered.append(body)
-            self._buffered_bytes += len(body)
-            if self._buffered_bytes >= _BUFFERED_BYTES_MAX and self._connection is not None:
-                self._connection.read_with(None)
-        if message.is_complete:
-            self._finish()
-        elif body or is_in_head or self._relay is not None:
+        if self._buffered_bytes >= _BUFFERED_BYTES_MAX and self._connection is not None:
+            self._connection.read_with(None)
+        if body or is_in_head or self._relay is not None:
             self._wake()
+
+    def on_alarm(self) -> None:
+        now = time.monotonic()
+        # A provider is not silent while the gateway has yet to read what it has sent.
+        silent_s = 0 if self._buffered else now - self._heard_at
+        if self._relay is not None:
+            silent_s = min(silent_s, self._relay.silent_s())
+        if silent_s >= self._timeout_s:
+            self._fail(TimeoutError())
+        elif self._connection is not None:
+            self._connection.set_alarm(now + self._timeout_s - silent_s)
 
     def on_end(self, error: OSError | None, *, is_delivered: bool) -> None:
         self._connection = None
@@ -215,9 +225,7 @@ class Response:
     def _stop(self) -> None:
         if self._connection is not None:
             self._connection.close()
-        if self._timer is not None:
-            self._timer.cancel()
-        self._connection = self._timer = None
+            self._connection = None
         self._message.close()
         self._wake()
 
@@ -226,14 +234,15 @@ class Response:
             raise self._error
         self._waiter, connection = self._loop.create_future(), self._connection
         if shortcut and connection and (self._is_between_chunks or not self.is_framed):
-            self._relay = connection.relay = shortcut.open(is_chunked=self._is_between_chunks)
+            self._relay = shortcut.open(is_chunked=self._is_between_chunks)
+            connection.reader.relay = self._relay
         try:
             await self._waiter
         finally:
             relay, self._relay, self._waiter = self._relay, None, None
             if shortcut and relay:
                 if self._connection is not None:  # Otherwise another call may have it by now.
-                    self._connection.relay = None
+                    self._connection.reader.relay = None
                 shortcut.close(relay)
 
     def _wake(self) -> None:
@@ -250,17 +259,6 @@ class Response:
     def _resume(self) -> None:
         if self._connection is not None and self._buffered_bytes < _BUFFERED_BYTES_MAX:
             self._connection.read_with(self._poller)
-
-    def _check_silence(self) -> None:
-        # A provider is not silent while the gateway has yet to read what it has sent.
-        silent_s = 0 if self._buffered else time.monotonic() - self._heard_at
-        left_s = self._timeout_s - min(
-            silent_s, self._relay.silent_s() if self._relay else silent_s
-        )
-        if left_s > 0:
-            self._timer = self._loop.call_later(left_s, self._check_silence)
-        else:
-            self._fail(TimeoutError())
 
 
 class _Message:

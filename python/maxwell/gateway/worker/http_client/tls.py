@@ -3,44 +3,34 @@
 from __future__ import annotations
 
 import ssl
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
+
+from maxwell._native import TlsReader
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterable
 
 _RECORD_BYTES: Final = 1 << 14
 _SMALL_RECORD_BYTES: Final = 1 << 12
-_SMALL_RECORDS_MAX: Final = 32
 """OpenSSL's buffer keeps the size of the largest record, so a usual request gets small ones."""
-_RECORD: Final = bytearray(_RECORD_BYTES)
-"""Shared by all sessions, because allocating it costs more than decrypting a short record."""
 
 
 class TlsSession:
-    """The client's side of one TLS session.
+    """The client's side of one TLS session."""
 
-    Attributes:
-        needs_attention: whether the session is closed, or `encrypt` has a reply for the peer.
-        is_closed: whether the peer has ended the session.
-        error: the alert or the corrupt record that ended it.
-    """
-
-    __slots__ = (
-        "_incoming",
-        "_outgoing",
-        "_read_into",
-        "_tls",
-        "error",
-        "is_closed",
-        "needs_attention",
-    )
+    __slots__ = ("_incoming", "_outgoing", "_tls", "reader")
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
-        self._read_into = cast("Callable[[int, bytearray], int]", self._tls.read)
-        self.needs_attention = self.is_closed = False
-        self.error: ssl.SSLError | None = None
+        wrapper = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        # The wrapper's methods only add a Python frame to those of this object.
+        self._tls: ssl.SSLObject = getattr(wrapper, "_sslobj", wrapper)
+        self.reader: Final = TlsReader(self._incoming, self._tls.read)
+
+    @property
+    def has_reply(self) -> bool:
+        """Whether `encrypt` has a message of the protocol for the peer."""
+        return self._outgoing.pending > 0
 
     def handshake(self, received: bytes) -> tuple[bytes, bool]:
         """Returns the bytes to send, and whether the handshake is then complete.
@@ -55,30 +45,15 @@ class TlsSession:
             return self._outgoing.read(), False
         return self._outgoing.read(), True
 
-    def encrypt(self, data: bytes | memoryview) -> bytes:
-        """Returns the records for `data`."""
-        view, records = memoryview(data), [self._outgoing.read()]
-        self.needs_attention = self.is_closed
-        is_small = len(view) <= _SMALL_RECORD_BYTES * _SMALL_RECORDS_MAX
-        size = _SMALL_RECORD_BYTES if is_small else _RECORD_BYTES
-        for start in range(0, len(view), size):
-            self._tls.write(view[start : start + size])
-            records.append(self._outgoing.read())
-        return b"".join(records)
-
-    def decrypt(self, received: bytes) -> bytes:
-        """Returns the content of the records that are now complete."""
-        incoming = self._incoming
-        incoming.write(received)
-        content = b""
-        try:
-            while incoming.pending:
-                if not (size := self._read_into(_RECORD_BYTES, _RECORD)):
-                    self.needs_attention = self.is_closed = True
-                    break
-                content += _RECORD[:size]
-        except ssl.SSLWantReadError:
-            self.needs_attention = self._outgoing.pending > 0
-        except ssl.SSLError as error:
-            self.needs_attention, self.is_closed, self.error = True, True, error
-        return content
+    def encrypt(
+        self, pieces: Iterable[bytes | memoryview], *, is_large: bool = False
+    ) -> list[bytes]:
+        """Returns the records for some data."""
+        write, read = self._tls.write, self._outgoing.read
+        records = [read()] if self._outgoing.pending else []
+        size = _RECORD_BYTES if is_large else _SMALL_RECORD_BYTES
+        for piece in pieces:
+            for start in range(0, len(piece), size):
+                write(piece[start : start + size])
+                records.append(read())
+        return records
