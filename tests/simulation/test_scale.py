@@ -76,9 +76,9 @@ def show(title, counts, divisor=1):
 
 
 async def watch(world, counts):
-    """Prints the progress, and frees memory at reproducible times."""
+    """Prints the progress, and discards the trace."""
     while True:
-        await asyncio.sleep(5)
+        await asyncio.sleep(2)
         show(f"{world.loop.time():.0f} s, {len(running(world)):,} running", counts)
         world.trace.clear()
 
@@ -129,7 +129,12 @@ def cost_per_call(node_count, agent_count):
             node.ledger.check({})
         return {key: count / window["calls"] for key, count in window.items()}
 
-    with patch.object(Pipe, "send", count), patch("simulation.node.STEP_S", STEP_S):
+    with (
+        patch.object(Pipe, "send", count),
+        patch("simulation.node.STEP_S", STEP_S),
+        # It would search the real machine for credentials before each start.
+        patch("maxwell.engine.drivers.process.driver.start_warnings", lambda *_, **__: []),
+    ):
         return world.run(scenario)
 
 

@@ -4,7 +4,14 @@ import json
 import math
 from collections import deque
 
-from simulation.nats.protocol import Message, matcher, status, timestamp_ns, timestamp_text
+from simulation.nats.protocol import (
+    Message,
+    literal_prefix,
+    matcher,
+    status,
+    timestamp_ns,
+    timestamp_text,
+)
 
 _ACK_WAIT_S = 30
 _INACTIVE_THRESHOLD_S = 5
@@ -20,14 +27,18 @@ class Consumer:
     def __init__(self, network, broker, stream, name, config):
         self.stream, self.name, self.config = stream, name, config
         self._network, self._broker = network, broker
-        self._matches = matcher(
-            *(config.get("filter_subjects") or [config.get("filter_subject") or ">"])
-        )
+        self._filters = config.get("filter_subjects") or [config.get("filter_subject") or ">"]
+        self._matches = matcher(*self._filters)
         self._timer = None
         self._delivered_count = 0
         if config["deliver_policy"] not in ("all", "by_start_sequence"):
             raise NotImplementedError(f"the simulated NATS lacks {config['deliver_policy']}")
         self._seek(config.get("opt_start_seq", 1) - 1)
+
+    def may_want(self, tokens):
+        """Returns False if no subject that begins with these tokens is for this consumer."""
+        prefixes = map(literal_prefix, self._filters)
+        return any(prefix[: len(tokens)] == tokens[: len(prefix)] for prefix in prefixes)
 
     def add(self, stored):
         """Takes note of a new message, and returns whether it is for this consumer."""

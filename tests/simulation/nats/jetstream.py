@@ -48,6 +48,8 @@ class JetStream:
         self._consumers = {}
         """By stream name and consumer name."""
         self._by_inbox = {}
+        self._by_prefix = {}
+        """Caches `_candidates` until a consumer is added or removed."""
         self._is_stalled = False
         self._uncommitted = []
         self._handlers = {
@@ -78,6 +80,7 @@ class JetStream:
         for consumer in list(self._consumers.values()):
             self._remove(consumer)
         self._uncommitted.clear()
+        self._by_prefix.clear()
         self.streams = {stream.name: stream.copy() for stream in snapshot.streams}
         for (stream, name), config, state in snapshot.consumers:
             consumer = PullConsumer(self._network, self._broker, self.streams[stream], name, config)
@@ -182,7 +185,7 @@ class JetStream:
             network.call_at(at_s, self._respond, message.reply, response)
         else:
             self._respond(message.reply, response)
-        for consumer in self._consumers.values():
+        for consumer in self._candidates(stored.subject):
             if consumer.stream is stream and consumer.add(stored):
                 consumer.wake()
         if self._on_store is not None:
@@ -274,6 +277,13 @@ class JetStream:
 
     # Consumers.
 
+    def _candidates(self, subject):
+        """Returns the consumers that may want a subject, such as those that watch any job."""
+        tokens = tuple(subject.split(".")[:-1][:3])
+        if tokens not in self._by_prefix:
+            self._by_prefix[tokens] = [c for c in self._consumers.values() if c.may_want(tokens)]
+        return self._by_prefix[tokens]
+
     def _consumers_of(self, stream):
         return [consumer for consumer in self._consumers.values() if consumer.stream is stream]
 
@@ -297,6 +307,7 @@ class JetStream:
         else:
             consumer = PullConsumer(*arguments)
         self._consumers[stream, name] = consumer
+        self._by_prefix.clear()
         return consumer.info()
 
     def _consumer_info(self, _request, stream, name):
@@ -309,5 +320,6 @@ class JetStream:
     def _remove(self, consumer):
         consumer.stop()
         del self._consumers[consumer.stream.name, consumer.name]
+        self._by_prefix.clear()
         if isinstance(consumer, PushConsumer):
             self._by_inbox.pop(consumer.inbox, None)

@@ -49,6 +49,7 @@ def has_wildcard(pattern):
     return any(token in _WILDCARDS for token in pattern.split("."))
 
 
+@functools.lru_cache(maxsize=256)
 def literal_prefix(pattern):
     """Returns the tokens before the first wildcard."""
     return tuple(takewhile(lambda token: token not in _WILDCARDS, pattern.split(".")))
