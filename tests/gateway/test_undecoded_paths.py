@@ -16,9 +16,11 @@ from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.parsing import large_requests, response_reader, stream_parser
 from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
+from maxwell.gateway.worker.parsing.settings_cache import SettingsCache
 from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
 from maxwell.gateway.worker.pricing.token_count_cache import prefix_digests
 from maxwell.gateway.worker.protocols import bedrock, gemini, ollama
+from maxwell.gateway.worker.protocols.openai import Compaction
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
 from maxwell.gateway.worker.serving.job_limits import BufferPool, JobLimits
 from maxwell.gateway.worker.serving.routes import CHAT, MESSAGES, RESPONSES
@@ -100,6 +102,24 @@ def test_encoded_history_gives_the_results_of_a_decoded_one(api):
         assert latest_step("chat", fast.body, fast.history) == latest_step("chat", slow.body)
         undecoded += msgspec.Raw in map(type, fast.body[api.history_key])
     assert undecoded > 200
+
+
+@pytest.mark.parametrize("api", [*APIS, Compaction()], ids=lambda api: type(api).__name__)
+def test_cached_settings_give_the_results_of_parsing_them(api):
+    rng, cache = random.Random(4), SettingsCache()
+    summary = {"type": "compact", "trigger": {"value": 1_400}}
+    for settings in (
+        {"max_tokens": 5, "stream": True, "service_tier": "flex"},
+        {"tools": [{"type": "bash_1"}], "user": "ann"},
+        {"context_management": {"edits": [summary], "compact_threshold": 1_400}},
+    ):
+        for _ in range(40):
+            data = json.dumps(json.loads(request_bytes(rng, api)) | settings).encode()
+            history = EncodedHistory.find(data, api.history_key, api.notable_words)
+            cached, parsed = cache.parse(api, data, None, history), parse_request(api, data)
+            assert (bounds(cached), forwarded(cached)) == (bounds(parsed), parsed.body)
+            for changed in (cached.body, cached.added, cached.context):
+                changed.clear()
 
 
 def test_damaged_requests_are_refused_or_never_bounded_lower():

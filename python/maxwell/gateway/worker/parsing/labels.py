@@ -48,15 +48,13 @@ def call_labels(
 ) -> dict[str, str]:
     """Returns all labels of a call. If there are too many, metadata is left out."""
     labels = {"sub_budget": str(sub_budget)} if sub_budget else {}
-    for header, key in _TEXT_HEADERS.items():
-        if value := headers.get(header):
-            labels.setdefault(key, _text(value))
+    for header in filter(headers.get, _TEXT_HEADERS):
+        labels.setdefault(_TEXT_HEADERS[header], _text(headers[header]))
     if _TAGS_HEADER in headers and (tags := _tags(headers.getall(_TAGS_HEADER))):
         labels["tags"] = tags
     labels |= of_body
-    for header in _MAP_HEADERS:
-        if value := headers.get(header):
-            labels |= _metadata(as_object(decode(value.encode(errors="replace"))))
+    for value in filter(None, map(headers.get, _MAP_HEADERS)):
+        labels |= _metadata(as_object(decode(value.encode(errors="replace"))))
     return labels if len(labels) <= LABELS_MAX else dict(islice(labels.items(), LABELS_MAX))
 
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
+    from maxwell.gateway.worker.parsing.settings_cache import SettingsCache
     from maxwell.gateway.worker.protocols.base import ApiAdapter
 
 _REQUEST_COMPLEXITY_MAX: Final = 8_000_000
@@ -65,7 +66,7 @@ async def requested_model(data: bytes) -> str:
 
 
 async def parse_body(
-    api: ApiAdapter, data: bytes, model: str | None, content_type: str = ""
+    api: ApiAdapter, data: bytes, model: str | None, content_type: str, cache: SettingsCache
 ) -> ModelRequest:
     """Calls `parse_request`. Read the result's body only through `with_body` or `with_history`."""
     if is_form(content_type):
@@ -80,7 +81,7 @@ async def parse_body(
     if complexity is None:
         return await offload(lambda: _pack(parse()))
     hold_bytes(complexity * _BYTES_PER_COMPLEXITY)
-    return parse_request(api, data, model, history)
+    return cache.parse(api, data, model, history)
 
 
 async def with_body(request: ModelRequest, work: Callable[[ModelRequest], _Result]) -> _Result:

@@ -29,14 +29,17 @@ class EncodedHistory:
         key: the request's key for them.
         complexity: the cost of `decode_request`.
         is_large: whether only a child process may decode all of them.
+        is_plain: whether none of them has a notable word.
+        undecoded_bytes: the compact size of those that have none, each with a comma.
     """
 
     def __init__(
         self, data: bytes, key: str, outline: tuple[bytes, list[tuple[int, bool]], int, int, int]
     ) -> None:
-        bounds, self._runs, self._undecoded_bytes, total, undecoded = outline
+        bounds, self._runs, self.undecoded_bytes, total, undecoded = outline
         self.complexity: Final = total - undecoded
         self.is_large: Final = total > INLINE_COMPLEXITY_MAX
+        self.is_plain: Final = len(self._runs) == 1 and not self._runs[0][1]
         self._request, self._data = data, memoryview(data)
         self._bounds = memoryview(bounds).cast("I")
         self._complexity_left = INLINE_COMPLEXITY_MAX
@@ -78,6 +81,10 @@ class EncodedHistory:
                 return msgspec.Raw(self._data[found : found + len(text)])
         return msgspec.Raw(text)
 
+    def request_with(self, messages: bytes) -> bytes:
+        """Returns the request with other messages."""
+        return b"".join((self._data[: self._bounds[0]], messages, self._data[self._bounds[-1] :]))
+
     def decode_request(self) -> tuple[Json, bytes, int]:
         """Returns the body, its decoded part as compact JSON, and the compact size of the rest.
 
@@ -94,11 +101,10 @@ class EncodedHistory:
             if is_notable:
                 notable[len(messages)] = text
             messages.append(msgspec.Raw(text))
-        before, after = self._data[: self._bounds[0]], self._data[self._bounds[-1] :]
-        body = msgspec.json.decode(b"".join((before, b",".join(notable.values()), after)))
+        body = msgspec.json.decode(self.request_with(b",".join(notable.values())))
         encoded = msgspec.json.encode(body)
         for index, message in zip(notable, body[self.key], strict=True):
             messages[index] = message
         body[self.key] = messages
         # Each undecoded message counts with a comma, which the first of all does not have.
-        return body, encoded, self._undecoded_bytes - (not notable)
+        return body, encoded, self.undecoded_bytes - (not notable)

@@ -132,8 +132,9 @@ def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> di
             counts = {key: value for key, value in vars(usage).items() if isinstance(value, int)}
     except (ValueError, TypeError, LookupError, ArithmeticError):
         return None
-    sane = all(0 <= value <= TOKENS_MAX for value in counts.values())
-    return counts if sane and "input_tokens" in counts else None
+    if "input_tokens" not in counts:
+        return None
+    return counts if min(counts.values()) >= 0 and max(counts.values()) <= TOKENS_MAX else None
 
 
 def _read_plain_usage(provider: str, flavor: str, response: object) -> dict[str, int] | None:

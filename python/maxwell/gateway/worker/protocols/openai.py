@@ -146,7 +146,7 @@ class Chat(ApiAdapter):
         if usage is None:
             return None
         counts, reported = usage.passes[0][1], response["usage"]
-        hits = (as_count(reported.get(key)) for key in _CACHE_HIT_KEYS)
+        hits = map(as_count, map(reported.get, _CACHE_HIT_KEYS))
         counts["cache_read_tokens"] = counts.get("cache_read_tokens") or max(hits)
         if "grok" in request.model or "gemini" in request.model:
             # Their reasoning tokens are in the total but not in `completion_tokens`.
@@ -404,6 +404,8 @@ def _read_usage(
 
 def _reported_cost_usd(reported: Json) -> float | None:
     """Returns the charge in OpenRouter's or xAI's `usage`."""
+    if "cost" not in reported and "cost_in_usd_ticks" not in reported:
+        return None
     if ticks := as_count(reported.get("cost_in_usd_ticks")):
         return ticks / _TICKS_PER_USD
     parts = [reported.get("cost")]

@@ -8,6 +8,8 @@ from datetime import datetime
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Final, Literal
 
+from multidict import istr
+
 from maxwell.gateway.shared.rate_limit_ipc import (
     INPUT_TOKENS,
     OUTPUT_TOKENS,
@@ -31,8 +33,8 @@ _NEVER_MS: Final = 86_400_000
 """Azure asks for a wait of a day if a request can never fit."""
 _SKEW_S_MAX: Final = 2
 _MINUTE_MS: Final = 60_000
-_HEADERS: Final = tuple(
-    (
+_HEADERS: Final = {
+    istr(pattern.format(name, "limit")): (
         dimension,
         period_ms,
         *(pattern.format(name, part) for part in ("limit", "remaining", "reset", "renewalperiod")),
@@ -50,7 +52,7 @@ _HEADERS: Final = tuple(
     for dimension in [
         {"req": REQUESTS, "inp": INPUT_TOKENS, "out": OUTPUT_TOKENS}.get(name[:3], TOKENS)
     ]
-)
+}
 _NUMBER: Final = r"[0-9]{1,12}(?:\.[0-9]{1,12})?"
 _DURATION_PART: Final = re.compile(rf"({_NUMBER}) ?(ms|milli|[smhd]|$)")
 _UNIT_MS: Final = {"ms": 1, "milli": 1, "": 1e3, "s": 1e3, "m": 6e4, "h": 3.6e6, "d": 8.64e7}
@@ -96,10 +98,9 @@ _NAMED: Final = (OUTPUT_TOKENS, INPUT_TOKENS, TOKENS, REQUESTS)
 def read_counts(headers: Mapping[str, str], now_s: float) -> tuple[Count, ...]:
     """Returns the limits that a response's headers report. `now_s` is Unix time."""
     counts: list[Count] = []
-    for dimension, named_ms, limit_name, remaining_name, reset_name, period_name in _HEADERS:
-        if (text := headers.get(limit_name)) is None:
-            continue
-        limit, remaining = _integer(text), _integer(headers.get(remaining_name, ""))
+    for name in filter(headers.__contains__, _HEADERS):
+        dimension, named_ms, limit_name, remaining_name, reset_name, period_name = _HEADERS[name]
+        limit, remaining = _integer(headers[name]), _integer(headers.get(remaining_name, ""))
         if limit and remaining is not None:
             remaining, reset = min(limit, remaining), headers.get(reset_name, "")
             if "T" not in reset:

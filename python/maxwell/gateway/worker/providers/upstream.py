@@ -26,6 +26,7 @@ from maxwell.gateway.shared.providers import (
 from maxwell.gateway.worker.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.worker.parsing.json_values import as_count, as_object, decode
 from maxwell.gateway.worker.parsing.offload import is_large
+from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
 from maxwell.gateway.worker.pricing.published_rates import most_expensive_model
 from maxwell.gateway.worker.pricing.token_count_cache import TokenHistory
 from maxwell.gateway.worker.providers import aws_signing
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.http_client.pool import UpstreamPool
     from maxwell.gateway.worker.http_client.response import Response
     from maxwell.gateway.worker.parsing.json_values import Json
-    from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, Tariff
+    from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
     from maxwell.gateway.worker.serving.request_parser import Request
 
 _MODELS_MAX: Final = 1_000
@@ -59,6 +60,7 @@ class ModelFacts(msgspec.Struct):
     """Properties of a model or deployment, learned from earlier responses.
 
     Attributes:
+        listed: the result of `Upstream.listed`.
         deployed: the model behind an Azure deployment.
         is_probed: whether the deployment has been probed for its model.
         output_max: the highest output token limit that the provider accepts.
@@ -72,6 +74,7 @@ class ModelFacts(msgspec.Struct):
         reply_s: about the longest that the headers of a recent response took.
     """
 
+    listed: ModelRates | None = None
     deployed: str = ""
     is_probed: bool = False
     output_max: int | None = None
@@ -180,7 +183,8 @@ class Upstream:
         """Returns the rates of a model or deployment. None selects the most expensive model."""
         if model is None:
             return self.listed(most_expensive_model("anthropic"))
-        facts, terms = self.facts(model), self.listed(model)
+        facts = self._facts.get(model) or self.facts(model)
+        terms = facts.listed = facts.listed or self.listed(model)
         if facts.deployed:
             deployed = self.listed(facts.deployed)
             terms = deployed if terms.joules.is_default else deployed._replace(joules=terms.joules)

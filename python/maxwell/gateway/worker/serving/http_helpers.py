@@ -101,7 +101,9 @@ def upstream_headers(
 
 def traceparent(request: Request) -> str:
     """Returns the request's W3C trace context; empty unless it has exactly one valid header."""
-    match = _TRACEPARENT.fullmatch(",".join(request.headers.getall("traceparent", ())))
+    if "traceparent" not in request.headers:
+        return ""
+    match = _TRACEPARENT.fullmatch(",".join(request.headers.getall("traceparent")))
     return match[1] if match and not (match[2] and match[1].startswith("00")) else ""
 
 

@@ -25,6 +25,7 @@ from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.worker.model_servers.slot_probe import may_have_slots, probe_slots
 from maxwell.gateway.worker.parsing.large_requests import parse_body, requested_model, with_history
+from maxwell.gateway.worker.parsing.settings_cache import SettingsCache
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.gateway.worker.protocols.bedrock import Invoke, inspect_headers, reject_surcharges
 from maxwell.gateway.worker.providers.aws_signing import placeholder_credentials
@@ -89,6 +90,7 @@ class JobServer:
         self._streams = StalledStreams(budget_client.silent)
         self._limits = JobLimits(shared.buffers, shared.turns)
         self._pool = UpstreamPool(shared.tls, shared.descriptors, shared.poller, shared.idle_limits)
+        self._settings = SettingsCache()
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
         self._tasks: set[asyncio.Task[object]] = set()
@@ -199,7 +201,7 @@ class JobServer:
         if upstream.objects:
             await upstream.objects.check("", data)
         parsed = await parse_body(
-            route.api, data, route.model, request.headers.get("Content-Type", "")
+            route.api, data, route.model, request.headers.get("Content-Type", ""), self._settings
         )
         if upstream.name == BEDROCK:
             inspect_headers(parsed, request.headers, is_invoke=isinstance(route.api, Invoke))
