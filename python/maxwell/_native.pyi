@@ -41,6 +41,7 @@ __all__ = [
     "TransformerProver",
     "TransformerSession",
     "admit",
+    "digest_prefixes",
     "end_at_random",
     "inspect",
     "measure",
@@ -635,6 +636,9 @@ def transformer_verify_reply(
 def transformer_verify_embedding(
     header: bytes, proof: bytes, *, tokens: list[int], output: list[int], context: bytes
 ) -> None: ...
+def digest_prefixes(settings: bytes, data: bytes, start: int, sizes: list[int]) -> list[str]:
+    """Hashes `settings` with `data[start : start + size]`, for each of the ascending `sizes`."""
+
 def outline_history(
     data: bytes, key: str, words: str, complexity_max: int
 ) -> tuple[bytes, list[tuple[int, bool]], int, int, int] | None:

@@ -6,3 +6,4 @@ pub mod event_template;
 pub mod history;
 pub mod http_chunks;
 mod json_string;
+pub mod prefix_digest;

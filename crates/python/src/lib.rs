@@ -10,6 +10,7 @@ mod grants;
 mod guest_benchmark;
 mod hidden_input;
 mod module_validation;
+mod prefix_digest;
 mod proofs;
 mod provider_reader;
 mod scheduler;
@@ -42,6 +43,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(gateway::outline_history, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;
+    module.add_function(wrap_pyfunction!(prefix_digest::digest_prefixes, module)?)?;
     module.add_function(wrap_pyfunction!(scheduler::run_cell, module)?)?;
     module.add_function(wrap_pyfunction!(guest_benchmark::measure, module)?)?;
     module.add_function(wrap_pyfunction!(guest_benchmark::end_at_random, module)?)?;

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell._native import outline_history
+from maxwell._native import digest_prefixes, outline_history
 from maxwell.gateway.worker.parsing.json_values import complexity
 from maxwell.gateway.worker.parsing.offload import INLINE_BYTES_MAX, INLINE_COMPLEXITY_MAX
 
@@ -61,9 +61,11 @@ class EncodedHistory:
         """Returns the JSON of a non-empty range of messages, with commas between them."""
         return self._data[self._bounds[2 * start] : self._bounds[2 * end - 1]]
 
-    def text_after(self, start: int, end: int) -> memoryview:
-        """Returns what extends the text of the first `start` messages to the first `end`."""
-        return self._data[self._bounds[max(0, 2 * start - 1)] : self._bounds[2 * end - 1]]
+    def digests(self, settings: bytes, lengths: range) -> list[str]:
+        """Hashes `settings` with the text of the first messages, for each number of them."""
+        start = self._bounds[0]
+        sizes = [self._bounds[2 * length - 1] - start for length in lengths]
+        return digest_prefixes(settings, self._request, start, sizes)
 
     def message(self, index: int) -> object:
         """Decodes one message. Returns None once a large history's have cost too much."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from hashlib import sha256
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell._native import digest_prefixes
 from maxwell.gateway.worker.parsing.json_values import as_list
 
 if TYPE_CHECKING:
@@ -54,14 +55,14 @@ def prefix_digests(
     settings = {
         k: v for k, v in request.body.items() if k != history_key and k not in request.added
     }
-    digest = sha256(msgspec.json.encode([request.model, settings]))
-    found: list[tuple[str, int]] = []
-    hashed, total = 0, len(request.history or messages)
-    for covered in range(max(0, total - count) + 1, total + 1):
-        if request.history is None:
-            digest.update(b"," * bool(hashed) + msgspec.json.encode(messages[hashed:covered])[1:-1])
-        else:
-            digest.update(request.history.text_after(hashed, covered))
-        found.append((digest.hexdigest(), covered))
-        hashed = covered
-    return found[::-1]
+    encoded = msgspec.json.encode([request.model, settings])
+    total = len(request.history or messages)
+    lengths = range(max(0, total - count) + 1, total + 1)
+    if request.history is None:
+        spans = pairwise([0, *lengths])
+        parts = [msgspec.json.encode(messages[start:end])[1:-1] for start, end in spans]
+        sizes = [size + commas for commas, size in enumerate(accumulate(map(len, parts)))]
+        digests = digest_prefixes(encoded, b",".join(parts), 0, sizes)
+    else:
+        digests = request.history.digests(encoded, lengths)
+    return list(zip(digests, lengths, strict=True))[::-1]
