@@ -19,20 +19,21 @@ CALLS_STREAM: Final = "calls"
 CALL_LOG_BYTES_MAX: Final = 16 << 20
 """Maximum size of an attempt's call log. Half of it holds about 8,000 calls."""
 
-_DEFAULTS: Final = tuple(msgspec.structs.asdict(ModelCall()).items())
 _step_decoder: Final = msgspec.json.Decoder(tuple[int, ModelCall])
 
 
+class _StoredCall(ModelCall, frozen=True, omit_defaults=True, tag="call"):
+    """Leaving out the defaults makes room for labels."""
+
+
 def encode_step(pid: int, call: ModelCall) -> bytes:
-    """Encodes the content of a frame. Leaving out the defaults makes room for labels."""
-    values = zip(_DEFAULTS, msgspec.structs.astuple(call), strict=True)
-    fields = {name: value for (name, default), value in values if value != default}
-    return msgspec.json.encode((pid, fields)) + b"\n"
+    """Encodes the content of a frame."""
+    return msgspec.json.encode((pid, call)) + b"\n"
 
 
 def encode_event(event: CallEvent, fields: Mapping[str, object]) -> bytes:
     """Encodes the content of the frame for an event that has these `fields`."""
-    call = call_of_event(fields)
+    call = call_of_event(fields, _StoredCall)
     if not call.started_unix_ns:
         call = msgspec.structs.replace(call, started_unix_ns=event.unix_ns)
     return encode_step(event.process_number, call)

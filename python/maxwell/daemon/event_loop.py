@@ -81,13 +81,17 @@ class DaemonLoop:
             MaxwellError: the database is unwritable, or an invariant was violated.
         """
         engine, dispatcher, api_process = self.engine, self.dispatcher, self.api_process
-        cells = engine.cell_pool
+        cells, persistent = engine.cell_pool, self._stores.persistent
         engine.wait(wait_s)
-        is_epoch_over = not self._serve_model_calls_alone() and self._serve_everything()
+        is_brief = self._serve_model_calls_alone()
+        is_epoch_over = not is_brief and self._serve_everything()
         dispatcher.ledgers.poll()
+        if is_brief and not (api_process.channel.has_urgent or persistent.needs_commit):
+            cells.flush()
+            return  # The rest can wait for the end of the epoch.
         # Waking the API process for each event of a batch would slow down short jobs.
         is_sending = api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle
-        if self._commit(force=is_sending and not self._stores.persistent.prepare_messages()):
+        if self._commit(force=is_sending and not persistent.prepare_messages()):
             cells.flush()
             if is_sending or api_process.channel.has_urgent:
                 api_process.channel.release()
@@ -110,7 +114,7 @@ class DaemonLoop:
         calls = self.engine.model_calls
         if calls is None or self.engine.cell_pool.only_ready_fd != calls.poll_fd:
             return False
-        if self._needs_poll or self._clock.monotonic_ns() >= self._next_epoch_ns:
+        if self._needs_poll or self._was_idle or self._clock.monotonic_ns() >= self._next_epoch_ns:
             return False
         if calls.scheduler.has_stopping_jobs:  # Their driver ends them when it is polled.
             return False

@@ -146,10 +146,10 @@ class DailyLimits:
 
     def take_warning(self, account: str) -> str:
         """Returns a warning the first time in a day that an account is near its limit."""
-        row = self._current(account)
-        if row.limit_microusd is None or row.is_warned:
+        limit = self.limit_microusd(account)
+        if limit is None or (row := self._current(account)).is_warned:
             return ""
-        if self.spent_microusd(account) * 100 < row.limit_microusd * WARNING_PERCENT:
+        if self.spent_microusd(account) * 100 < limit * WARNING_PERCENT:
             return ""
         row.is_warned = True
         self._store(account, row)

@@ -97,7 +97,7 @@ class CallGap(msgspec.Struct, frozen=True, tag="gap", tag_field="kind"):
     reason: str
 
 
-def call_of_event(fields: Mapping[str, object]) -> ModelCall:
+def call_of_event(fields: Mapping[str, object], kind: type[ModelCall] = ModelCall) -> ModelCall:
     """Converts the fields of a `model_call` event of any version.
 
     Raises:
@@ -110,7 +110,7 @@ def call_of_event(fields: Mapping[str, object]) -> ModelCall:
         known |= {"refused": True, "cost_microusd": 0, "energy_uj": 0}
         if known.get("is_deferred"):  # Without a reason, a refusal is one for lack of funds.
             known["reason"] = known.get("error", "")
-    return msgspec.convert(known, ModelCall, strict=False)
+    return msgspec.convert(known, kind, strict=False)
 
 
 class CallMerger:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import reduce
 from itertools import compress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -171,7 +171,7 @@ provider's credit, or its rejection of the key.
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
 
 
-class CallStep(NamedTuple):
+class CallStep(msgspec.Struct, frozen=True, array_like=True):
     """A billing step of a model API call: its reservation, settlement or rejection."""
 
     step: Step
@@ -318,6 +318,13 @@ _SUMMED: Final = tuple(
 )
 _summed: Final = attrgetter(*_SUMMED)
 _texts: Final = attrgetter(*_TEXTS)
+_sources: Final = attrgetter("energy_source", "cost_source")
+_incidents: Final = attrgetter(
+    "failed", "refused", "reason", "truncated", "is_discarded", "estimated", "delay_ns",
+    "delayed_by", "is_deferred", "premium_credits", "recomputed_tokens", "recomputed_microusd",
+    "error", "unrated_tokens",
+)  # fmt: skip
+"""The fields of a call that a bill counts, and that most calls leave empty."""
 
 
 class Bill:
@@ -340,6 +347,20 @@ class Bill:
         for key, model in self._models.items():
             if model.last_error and is_call:
                 self._models[key] = msgspec.structs.replace(model, last_error="")
+        known = self._models.get(key := (call.provider, call.model))
+        is_ordinary = call.counted and overrun == NOTHING and not any(_incidents(call))
+        if is_ordinary and known is not None and _sources(known) == _sources(call):
+            self._models[key] = msgspec.structs.replace(
+                known,
+                calls=known.calls + 1,
+                input_tokens=known.input_tokens + call.input_tokens,
+                cached_tokens=known.cached_tokens + call.cached_tokens,
+                output_tokens=known.output_tokens + call.output_tokens,
+                energy_uj=known.energy_uj + cost.energy_uj,
+                cost_microusd=known.cost_microusd + cost.cost_microusd,
+                blocker="",
+            )
+            return
         self._merge(
             ModelBill(
                 provider=call.provider,

@@ -350,7 +350,7 @@ class PersistentState:
 
     def record_calls(self) -> bool:
         """Makes the changes of `save_calls_later` durable; returns False if that takes a commit."""
-        if not self._may_redo or self._needs_commit:
+        if not self._may_redo or self.needs_commit:
             return False
         if self._unrecorded:
             bills = {
@@ -373,7 +373,8 @@ class PersistentState:
         return True
 
     @property
-    def _needs_commit(self) -> bool:
+    def needs_commit(self) -> bool:
+        """Whether a commit must precede any message."""
         return self._needs_retry or self.store.is_binding or self._ledger.is_binding
 
     def delete_process(self, entry: ProcessEntry) -> None:
@@ -388,7 +389,7 @@ class PersistentState:
             NodeError: see `Store.commit`.
         """
         now_s = self.store.clock.monotonic_s()
-        if not (force or self._needs_commit or now_s - self._written_s >= COMMIT_INTERVAL_S):
+        if not (force or self.needs_commit or now_s - self._written_s >= COMMIT_INTERVAL_S):
             return
         self._needs_retry = True
         self._stage_changes()

@@ -394,6 +394,9 @@ class Gateway:
 
     def _handle_message(self, message: ToOwner | None) -> None:
         match message:
+            case Settle():
+                self.conversations.save(message.conversation)
+                self._settle(message.id, message.call, message.answer)
             case None:
                 self._charge_unfinished()
             case Closed(unsent=unsent):
@@ -408,9 +411,6 @@ class Gateway:
                 self.calls.add(request)
             case Extend() as request:
                 self._extend(request)
-            case Settle(id=number, call=call, answer=answer, conversation=state):
-                self.conversations.save(state)
-                self._settle(number, call, answer)
             case Withdraw(id=number, is_final=is_final):
                 if (decision := self.calls.withdraw(number, is_final=is_final)) is not None:
                     self._send(self._reply(decision))
@@ -493,17 +493,23 @@ class Gateway:
         """Answers the requests that need not wait, once earlier reservations are committed."""
         if self._unapproved and self.calls.approvals is not None:
             self._create_approved_sub_budgets(self.calls.approvals)
-        self._requeue_overdrawn()
-        if self._release_committed() and self.calls.is_waiting:
+        if self._uncommitted:
+            self._requeue_overdrawn()
+            self._release_committed()
+        if not self._uncommitted and self.calls.is_waiting:
             self._decide()
-        for decision in self.calls.take_overdue():
-            self._send(self._reply(decision))
+        if self.calls.turns is not None and self.calls.turns.overdue:
+            for decision in self.calls.take_overdue():
+                self._send(self._reply(decision))
 
     def _reply(self, decision: Decision) -> Granted:
-        request, amount, left, delay_ns, clearance = decision
-        is_trial = request.id in self.calls.trials
         return Granted(
-            request.id, amount, left, delay_ns=delay_ns, clearance=clearance, is_trial=is_trial
+            decision.request.id,
+            decision.amount,
+            decision.left,
+            delay_ns=decision.delay_ns,
+            clearance=decision.clearance,
+            is_trial=decision.request.id in self.calls.trials,
         )
 
     def _requeue_overdrawn(self) -> None:
@@ -524,7 +530,7 @@ class Gateway:
 
     def _decide(self) -> None:
         for decision in self.calls.decide(self.number):
-            request, amount, left, *_ = decision
+            request, amount, left = decision.request, decision.amount, decision.left
             reply = self._reply(decision)
             if amount is not None:
                 self._record_step(
@@ -537,13 +543,12 @@ class Gateway:
                 self._refuse(request.id, request.purse, request.call, request.least, left)
         self._release_committed()
 
-    def _release_committed(self) -> bool:
-        """Sends the replies for persisted reservations; returns whether all have been sent."""
+    def _release_committed(self) -> None:
+        """Sends the replies for persisted reservations."""
         if self._uncommitted and self._owner.is_committed():
             for _, granted in self._uncommitted.values():
                 self._send(granted)
             self._uncommitted.clear()
-        return not self._uncommitted
 
     def _record_step(self, step: CallStep) -> None:
         """Adds a finished model call to the command's bill, and passes every event to `on_step`."""

@@ -50,7 +50,13 @@ class MessageSocket:
         if gives and attached and self._queued_connections >= _QUEUED_CONNECTIONS_MAX:
             attached.close()
             return
-        is_blocked = self.is_blocked
+        is_blocked = bool(self._outgoing)
+        if not (is_blocked or attached):
+            try:
+                if not (line := line[self._socket.send(line) :]):
+                    return
+            except OSError:
+                pass  # `flush` handles it.
         self._outgoing.append((memoryview(line), attached, gives))
         self._queued_connections += gives
         if not is_blocked:

@@ -505,8 +505,7 @@ class ModelCalls(PurseOwner):
             self._monitor.check_priced(call)
         if OLD_PRICES_LABEL in call.cost_source and self.dollars.ceiling is not None:
             self._monitor.check_price_age(call)
-        if not self.dollars.is_bound_by_total:
-            self._monitor.check_spending(self.dollars.grant_ceiling)
+        self._monitor.check_spending(self.dollars)
         self.hold.update()
         self._monitor.set_pause(self.hold.notice)
         if warning := self.dollars.limits.take_warning():

@@ -6,9 +6,10 @@ Both classes implement `maxwell.gateway.engine.funds.budget.Funds`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from functools import partial, reduce
-from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, Self
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from maxwell.engine.core.spending_limits import without_reserve
@@ -39,7 +40,7 @@ class PurseAccess(Protocol):
         ...
 
 
-class Room(NamedTuple):
+class Room(Struct, frozen=True, gc=False):
     """The amount that a model call may reserve under each constraint. None means unlimited.
 
     A negative amount says how far the constraint is already exceeded.
@@ -122,10 +123,14 @@ class CallDollars(_CallFunds):
         entry = self._entry
         if (own := entry.config.spend_max_microusd) is not None:  # The operator can raise it.
             own -= self._prior_microusd + self.reserved + self.spent
-            own -= entry.sandboxes.committed_microusd
+            if entry.sandboxes.active or entry.sandboxes.closed.models:
+                own -= entry.sandboxes.committed_microusd
         if entry.owner is not None:
             own = _smaller(own, self._shared_room())
-        payer = reduce(_smaller, self.limits.remaining_microusd().values(), None)
+        payer = None
+        for room in self.limits.remaining_microusd().values():
+            if room is not None:
+                payer = _smaller(payer, room)
         return Room(0 if self.lacks_job else own, payer)
 
     @property
@@ -281,6 +286,14 @@ class CallEnergy(_CallFunds):
         if self._entry.config.has_unpaid_calls == self.is_paid:  # It outlasts a crash.
             self._entry.config = replace(self._entry.config, has_unpaid_calls=not self.is_paid)
 
+    @property
+    def room(self) -> int | None:
+        """The largest amount that a model call may reserve, or None if unlimited."""
+        entry = self._entry
+        if self.is_paid or entry.owner or entry.config.energy_max_uj is not None:
+            return self.rooms().usable
+        return None
+
     def rooms(self) -> Room:
         """Returns the microjoules that a call may reserve."""
         return self._rooms(keeps_reserves=True)
@@ -360,8 +373,8 @@ class CallEnergy(_CallFunds):
             # is used first.
             beyond_purse = min(units - self._in_purse(True), self._in_account(False))
             from_account = max(self._in_account(True), beyond_purse)
-        most = Room(self._entry.funds.headroom(self._ledger), from_account).usable
-        outside = units if most is None else min(units, most)
+        most = _smaller(self._entry.funds.headroom(self._ledger), from_account)
+        outside = units if most is None else min(units, max(0, most))
         if outside and self.is_paid and not self._is_remote:
             self._ledger.hold_call(self._account, outside)
         self._outside_held += outside
@@ -401,6 +414,11 @@ class CallEnergy(_CallFunds):
 
     def _reconcile(self) -> None:
         """Records spending in the ledger and refunds held credits that no reservation needs."""
+        if not (self.is_paid or self._purse_held or self._entry.funds.parked_credits) and (
+            self._outside_held >= self._unrecorded + self.reserved
+        ):
+            self._outside_held, self._unrecorded = self.reserved, 0  # The energy is only counted.
+            return
         outside_price = min(self._unrecorded, self._outside_held)
         purse_price = min(self._unrecorded - outside_price, self._purse_held)
         self._unrecorded -= outside_price + purse_price

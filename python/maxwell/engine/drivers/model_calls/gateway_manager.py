@@ -167,12 +167,12 @@ class GatewayManager(Subsystem):
         """Handles the gateway's messages, then retries the calls that were waiting."""
         self.gateway_process.poll()
         self.last_replies.poll()
-        self.retry()
-        self.held_time.poll(self.now_ns)
+        self.scheduler.run(now_ns := self.now_ns)
+        self.held_time.poll(now_ns)
         if self.mode == "node":  # A run reports once, at its end.
-            self.tracing.report(self.now_ns)
+            self.tracing.report(now_ns)
         elif self.scheduler.rates.has_calls:  # A node's clients report waits themselves.
-            self._wait_monitor.check((entry for entry, _ in self._open.values()), self.now_ns)
+            self._wait_monitor.check((entry for entry, _ in self._open.values()), now_ns)
 
     def retry(self) -> None:
         """Lets the calls go whose funds are free and whose reservations can be committed."""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.model_calls.funds import CallDollars
     from maxwell.records.model_bill import CallRecord, Loop, ModelBill
 
 WARNING_PERCENT: Final = 80
@@ -118,15 +119,15 @@ class CallMonitor:
             text = f"the published prices are {OLD_PRICES_LABEL}, so the invoice may exceed a limit"
             self.warn("prices", None, f"{text}; upgrade the Python package genai-prices")
 
-    def check_spending(self, ceiling_microusd: int | None) -> None:
-        """Warns when most of a limit is spent. `ceiling_microusd` includes a grant's limit."""
+    def check_spending(self, dollars: CallDollars) -> None:
+        """Warns when most of the job's own limit is spent, or else of its grant's."""
         entry, config = self._entry, self._entry.config
-        limit, name, models = ceiling_microusd, "its limit of", entry.models
-        if config.spend_max_microusd is not None:
-            limit, name = config.spend_max_microusd, "--spend-max"
-            models += entry.prior.models
+        if (limit := config.spend_max_microusd) is None:
+            limit, name, models = dollars.grant_ceiling, "its limit of", entry.models
+        else:
+            name, models = "--spend-max", entry.models + entry.prior.models
         spent = sum(model.cost_microusd for model in models)
-        if limit and spent * 100 >= limit * WARNING_PERCENT:
+        if limit and spent * 100 >= limit * WARNING_PERCENT and not dollars.is_bound_by_total:
             text = f"its model calls have cost {format_cost(spent)}, {spent * 100 // limit} % of"
             self.warn("cost", config.spend_max_microusd, f"{text} {name} {format_cost(limit)}")
 

@@ -88,7 +88,7 @@ class CallScheduler:
         ):
             if is_member:
                 jobs[job.number] = job
-            else:
+            elif jobs:
                 jobs.pop(job.number, None)
 
     def run(self, now_ns: int) -> None:

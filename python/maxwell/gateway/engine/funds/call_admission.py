@@ -12,8 +12,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import astuple, replace
 
+from maxwell.gateway.engine.funds.budget import Purse, Reservation
 from maxwell.gateway.engine.funds.call_approvals import ask_for
 from maxwell.gateway.engine.funds.concurrent_shares import (
     COST,
@@ -25,27 +27,27 @@ from maxwell.gateway.engine.funds.concurrent_shares import (
 from maxwell.gateway.engine.funds.held_conversations import HeldConversations
 from maxwell.gateway.engine.funds.shared_limits import Ticket
 from maxwell.gateway.engine.funds.trials import Pool, Trial, Trials, Waste
+from maxwell.gateway.shared.billing_ipc import Reserve
 from maxwell.gateway.shared.rate_limit_ipc import Clearance
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from maxwell.gateway.engine.funds.budget import Balance, Purse, Reservation
+    from maxwell.gateway.engine.funds.budget import Balance
     from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
     from maxwell.gateway.engine.funds.call_approvals import Approvals
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
     from maxwell.gateway.engine.funds.shared_limits import LimitMember, LimitRoom, SharedLimit
     from maxwell.gateway.engine.scheduling.job_calls import JobCalls
     from maxwell.gateway.engine.scheduling.provider_limit import Shortage
-    from maxwell.gateway.shared.billing_ipc import Reserve
-    from maxwell.records.model_bill import CallRecord
     from maxwell.util.clock import Clock
 
 _NO_FUNDS: Final = Clearance(retry_after_ms=1_000, limit_text="the funds that other calls hold")
 
 
-class InFlightCall(NamedTuple):
+class InFlightCall(Struct, frozen=True):
     """The reservation and provisional record of an in-flight call."""
 
     number: int
@@ -55,7 +57,7 @@ class InFlightCall(NamedTuple):
     call: CallRecord
 
 
-class Decision(NamedTuple):
+class Decision(Struct, frozen=True):
     """The answer to a reservation request."""
 
     request: Reserve
@@ -159,7 +161,8 @@ class CallAdmission:
         """Answers the requests that need not wait. `job` is the job's number in the gateway."""
         blocked: set[int] = set()
         self._stalled.clear()
-        self._release_postponed()
+        if self._postponing:
+            self._release_postponed()
         self.needs_retry = bool(self.postponed)
         now_ns = self._clock.monotonic_ns()
         for request in list(self.waiting.values()):
@@ -281,11 +284,11 @@ class CallAdmission:
 
     def is_overdrawn(self, number: int) -> bool:
         """Returns whether a reserved call draws on a shared dollar limit that is now exceeded."""
-        call = self.in_flight.get(number)
-        if call is None or not self.from_payer(call.purse, call.funds.amount).cost_microusd:
-            return False
-        members = (one for one in self._owner.shared_limits if one.limit.dimension == COST)
-        return any((room := member.room()) is not None and room.free < 0 for member in members)
+        for member in self._owner.shared_limits:
+            if member.limit.dimension == COST and (room := member.room()) and room.free < 0:
+                call = self.in_flight.get(number)
+                return bool(call and self.from_payer(call.purse, call.funds.amount).cost_microusd)
+        return False
 
     def set_external(self, held: Amount, count: int) -> None:
         """Replaces the totals of the job's calls that are in flight on another node."""
@@ -405,9 +408,10 @@ class CallAdmission:
         budget = self._budgets[number]
         budget.held += amount
         budget.in_flight += calls
-        for dimension, units in enumerate(astuple(amount)):
-            if self._draws_on_root(budget.purse, dimension):
-                self._root_held[dimension] += units
+        if budget.purse is not self._root:
+            amount = self.from_payer(budget.purse, amount)
+        self._root_held[ENERGY] += amount.energy_uj
+        self._root_held[COST] += amount.cost_microusd
 
     def _publish_totals(self) -> None:
         in_flight = len(self.in_flight) + self._external[1]
@@ -450,7 +454,9 @@ class CallAdmission:
             # If offers were denied after their turns, the limit would go to the order of arrival.
             is_futile = request.mode == "immediate" and not fits(request.least, available(purse))
             return None if is_futile else _Wait(shortage=shortage)
-        is_contended = any(member.limit.may_delay(ticket, now_ns) for member, _ in limits)
+        is_contended = limits and any(
+            member.limit.may_delay(ticket, now_ns) for member, _ in limits
+        )
         funds = None if is_contended else purse.reserve(amount)
         if funds is None:
             if (wait := self._wait(request, amount, limits, ticket, now_ns)) is not None:

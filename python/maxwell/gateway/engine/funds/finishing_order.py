@@ -83,6 +83,11 @@ class FinishingOrder:
         """The number of conversations that seem to go on."""
         return len(self._open)
 
+    @property
+    def may_hold(self) -> bool:
+        """Whether `admits` depends on the funds. A wait would stop a sequential program."""
+        return self._busy_max > 1 and self._forecast.continued > 0
+
     def on_call(self, number: int, *, is_looping: bool = False) -> None:
         """Records that a conversation asks for funds."""
         now_ns = self._clock()
@@ -195,14 +200,12 @@ class FinishingOrder:
         one.tools, self._stalls = None, 0
 
     def _is_exempt(self, one: _Conversation, funds: int, worst: int) -> bool:
-        if not self._forecast.continued or self._clock() < self._lock_step_until_ns:
+        if not self.may_hold or self._clock() < self._lock_step_until_ns:
             return True
         # Some of the open conversations may have ended unnoticed.
         concurrent = min(len(self._open), max(self._busy_max, self._first_wave))
         if not self._held and funds >= concurrent * worst:
             return True
-        if self._busy_max == 1:
-            return True  # The program makes one call at a time, so a wait would stop it.
         # A later first call may be a grader's, without which a finished sample is lost.
         is_sample = one.is_first_wave or (self._has_pool and not self._forecast.side_work)
         is_single = not (one.steps or (is_sample and self._forecast.do_most_continue))

@@ -52,8 +52,9 @@ class HeldConversations:
         """Returns whether a request may go on. If not, a final one is kept for `release`."""
         if not (number := request.call.conversation):
             return True
-        funds, worst = self._funds() if self.order.open_count > 1 else (None, None), 0
-        if left := self._in_unit(funds):
+        left, worst = None, 0
+        is_contended = self.order.may_hold and self.order.open_count > 1
+        if is_contended and (left := self._in_unit(funds := self._funds())):
             pairs = zip(astuple(request.most), funds, strict=True)
             worst = max(most * left // units for most, units in pairs if units)
         if self.order.admits(number, left, astuple(request.least)[self._unit], max(1, worst)):

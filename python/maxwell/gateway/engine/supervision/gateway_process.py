@@ -129,7 +129,7 @@ class GatewayProcess:
         # The jobs have now handled the last workers' messages, so their setups are current.
         if is_wanted or (self._retry_at is not None and self.clock.monotonic_s() >= self._retry_at):
             self.launch()
-        if self.workers.serving:
+        if self.workers.unplaced and self.workers.serving:
             for number in list(self.workers.unplaced):
                 self._place(number)
         self.workers.forward_handovers()
