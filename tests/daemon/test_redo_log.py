@@ -41,6 +41,16 @@ def test_reading_ends_at_a_torn_record(store, tmp_path):
         assert log.read() == RECORDS[: at * len(RECORDS) // log.used_bytes]
 
 
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_closing_deletes_only_an_obsolete_file(store, tmp_path, is_committed):
+    with closing(RedoLog(store)) as log:
+        assert log.append(RECORDS[0])
+        log.restart()
+        if is_committed:
+            store.commit()
+    assert (tmp_path / "node.redo").exists() != is_committed
+
+
 def test_unwritable_file_asks_for_a_commit(store, tmp_path):
     (tmp_path / "node.redo").mkdir()
     assert not RedoLog(store).append(RECORDS[0])

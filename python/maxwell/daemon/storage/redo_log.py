@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import struct
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -100,9 +101,13 @@ class RedoLog:
         self._generations[0], self.used_bytes = self._generation, 0
 
     def close(self) -> None:
+        """Closes the file, and deletes it if all of its records are obsolete."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
+            if not (self.used_bytes or self._store.is_changed):
+                with suppress(OSError):
+                    self._path.unlink()
 
     def _create(self) -> int:
         """Fills the file, so that a record changes no metadata, and returns its descriptor."""
