@@ -471,12 +471,9 @@ docs-generate: $(DEV_STAMP) $(NATIVE_STAMP) ## Updates the generated tables and 
 docs: $(LINT_STAMP) ## Builds the documentation into docs/_build/html; warnings are errors.
 	$(BIN)/sphinx-build -W --keep-going -q -b html docs docs/_build/html
 
-.PHONY: picture picture-crowd
+.PHONY: picture
 picture: $(NATIVE_STAMP) ## Plots a finished run for the manual: RUN=runs/fleet-1.
 	$(DOCGEN).draw_run $(RUN)
-
-picture-crowd: $(NATIVE_STAMP) ## Plots a run of the README's example: RUN=runs/crowd-1.
-	$(DOCGEN).draw_crowd $(RUN)
 
 .PHONY: dist wheel
 dist: wheel ## Builds the wheel and the source archive into dist/.

@@ -3,8 +3,7 @@
 # scripted, so no API key is needed. Extra arguments are options of `maxwell run`.
 here=$(dirname "$0")
 echo "Twelve sums go to the cheapest model. Those that the judge rejects go to the next."
-# shellcheck disable=SC2016  # The judge's shell expands the variable.
 exec python3 "$here/scripted_provider.py" \
     maxwell run --name sums --tasks "$here/sums.csv" --total-spend-max 5USD --spend-max 0.30USD \
-    --escalate model=gpt-4.1-nano,gpt-4.1-mini,gpt-4.1 --judge 'grep -qx "$MAXWELL_TASK_ANSWER"' "$@" \
+    --escalate model=gpt-4.1-nano,gpt-4.1-mini,gpt-4.1 --judge 'grep -qx {answer}' "$@" \
     -- python3 "$here/ask.py" '{model}' '{question}'

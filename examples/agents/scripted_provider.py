@@ -32,11 +32,6 @@ def next_message(request: dict[str, Any]) -> dict[str, Any]:
         arguments = {"command": "echo COMPLETE_TASK_AND_SUBMIT_FINAL_OUTPUT"}
     elif tools != ["read_docs"]:
         arguments = {"name": "web"}  # Alternates between the tools forever.
-    elif named := re.search(r"the module (\w+)", request["messages"][0]["content"]):
-        page = request["messages"][-1]["content"].strip()
-        if step and page != "not found":
-            return {"role": "assistant", "content": page.partition("\n")[0]}
-        arguments = {"name": named[1]}  # Asks for a missing page forever.
     elif step < len(READING_LIST):
         arguments = {"name": READING_LIST[step]}
     else:

@@ -67,7 +67,7 @@ def parse_steps(page: str | Path) -> list[ShellStep]:
     steps: list[ShellStep] = []
     for block in blocks(page, "console"):
         for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-            line, _, shown = part.partition("\n")
+            line, _, shown = part.replace("\\\n", "").partition("\n")
             steps.append(ShellStep(line.partition(" #")[0].strip(), shown))
     return steps
 
@@ -128,3 +128,4 @@ def check_readme_example(directory: Path, environment: Mapping[str, str]) -> Non
     assert steps
     for step in steps:
         assert (step.code, step.missing_lines) == (0, []), (step.command, step.output)
+    assert (directory / "runs/sums-1/solved.svg").is_file()

@@ -136,8 +136,7 @@ def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
     ]
     copied = maxwell("examples", "mine")
     assert copied.code == 0
-    command = " ".join(copied.err.split("`")[1].split()).replace("mine/", "examples/")
-    assert f"$ {command}\n" in (REPOSITORY / "README.md").read_text()
+    assert copied.err.split("`")[1].split() == ["sh", "mine/agents/escalate.sh"]
     assert (here / "mine/fleet/agent.py").is_file()
     (here / "mine/fleet.toml").write_text("my own")
     again = maxwell("examples", "mine")

@@ -24,7 +24,9 @@ from support.program import HANG_S, await_true, started
 pytestmark = pytest.mark.native
 
 TUTORIAL = "getting-started.md"
-"""The page assumes a running daemon and boots a VM. Its outputs are compared too."""
+"""The page's outputs are compared too."""
+TUTORIAL_SANDBOX = "python box.py"
+"""The page's only command that needs a daemon. It boots a VM."""
 PAGES = [
     str(page.relative_to(DOCS))
     for page in [DOCS / TUTORIAL, *sorted(DOCS.glob("guides/*.md"))]
@@ -59,7 +61,11 @@ EXTENDED = {
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
 PAGE_FILES: dict[str, dict[str, str | Path]] = {
-    TUTORIAL: {"box.py": blocks(TUTORIAL, "python")[0]},
+    TUTORIAL: {
+        "mine.csv": blocks(TUTORIAL, "text")[0],
+        "limited.py": blocks(TUTORIAL, "python")[0],
+        "box.py": blocks(TUTORIAL, "python")[1],
+    },
     C_PAGE: {**C_PAGE_FILES},
     "guides/agents.md": {**AGENT},
     "guides/commands.md": {**AGENT},
@@ -74,7 +80,6 @@ PAGE_FILES: dict[str, dict[str, str | Path]] = {
 
 
 OPTIONS = {
-    TUTORIAL: (),
     NODE_PAGE: ("--power", "12W"),
     REMOTE_PAGE: ("--power", "12W", "--http", "127.0.0.1:0"),
     GRANT_PAGE: ("--budget", "1MJ"),
@@ -113,7 +118,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
     environment = user_environment(Path(sys.executable).parent, home)
     # Packages that a page installs are already present, so pip needs no index.
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
-    if page == RACE_PAGE:
+    if page in {RACE_PAGE, TUTORIAL}:
         del environment["MAXWELL_NODE"]
     if page == TUTORIAL:
         del environment["OPENAI_API_KEY"]
@@ -124,7 +129,10 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
             environment |= provider.environ
         if page in OPTIONS:
             stack.enter_context(node(environment, *OPTIONS[page]))
-        result = run_page(page, here, environment, without)
+        result = run_page(page, here, environment, {*without, TUTORIAL_SANDBOX})
+        if page == TUTORIAL:
+            stack.enter_context(node(environment))
+            result += run_page(page, here, environment, set(commands(page)) - {TUTORIAL_SANDBOX})
         if page == GRANT_PAGE:
             assert len(provider.seen) == 3, "each helper asks a model"
     assert result

@@ -13,17 +13,27 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import README, README_SETUP, check_readme_example, commands, user_environment
+from cli.shell import DOCS, README, README_SETUP, check_readme_example, commands, user_environment
 
 pytestmark = pytest.mark.native
 
 
 def test_readme_starts_with_example_and_lists_setup_commands() -> None:
-    first, _, *rest = commands(README)
+    first, *rest = commands(README)
     assert " maxwell run " in first
     assert rest == README_SETUP
     first_screen = README.read_text(encoding="utf-8").splitlines()[:30]
     assert f"$ {README_SETUP[-1]}" in first_screen
+
+
+def test_getting_started_opens_with_the_same_command() -> None:
+    assert commands("getting-started.md")[0] == commands(README)[0]
+
+
+@pytest.mark.parametrize("page", [README, DOCS / "getting-started.md"], ids=lambda page: page.name)
+def test_harness_command_is_the_tested_recipe(page: Path) -> None:
+    (command,) = re.findall(r"maxwell run [^`\n]* claude [^`\n]*", page.read_text("utf-8"))
+    assert command in (DOCS / "guides/agents.md").read_text("utf-8").splitlines()
 
 
 def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -65,10 +75,10 @@ def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> 
     assert AUDIT in TABLE_COMMANDS
     audit = run_here(shlex.split(AUDIT), checkout)
     assert audit.returncode == 0, audit.stderr
-    assert "receipts of 10 processes" in audit.stdout
+    assert "receipts of 34 processes" in audit.stdout  # 17 attempts and their judges
 
 
-AUDIT = "maxwell audit runs/crowd-1"
+AUDIT = "maxwell audit runs/sums-1"
 """The first law's command, which reads the example's run."""
 TABLE_COMMANDS = re.findall(r"\| `(maxwell .*)` \|$", README.read_text("utf-8"), re.MULTILINE)
 

@@ -35,7 +35,7 @@ _UNIT_LABELS: Final = {"times": "×", "1/s": "per second"}
 
 
 class Measurement(msgspec.Struct, frozen=True):
-    """One benchmark measurement. Benchmark-specific keys are ignored."""
+    """One benchmark measurement. Keys that no table uses are ignored."""
 
     of: str
     bench: str
@@ -48,6 +48,8 @@ class Measurement(msgspec.Struct, frozen=True):
     peer: str | None = None
     peer_value: float | None = None
     row: str | None = None
+    invoice_microusd: int | None = None
+    total_microusd: int | None = None
 
 
 class Machine(msgspec.Struct, frozen=True):

@@ -1,12 +1,10 @@
-"""Renders the README's performance table from the recorded benchmark results."""
+"""Renders the README's tables of figures from the recorded benchmark results."""
 
 from __future__ import annotations
 
-import json
 from typing import TYPE_CHECKING, Final
 
-from docgen import DOCS
-from docgen.benchmark_tables import RESULTS_FILE, quantity, read_results
+from docgen.benchmark_tables import RESULTS_FILE, Measurement, quantity, read_results
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -14,22 +12,14 @@ if TYPE_CHECKING:
 ROWS: Final = (
     ("rate_limits", "rate_limits.openai.used",
      "Share of a rate limit that 200 waiting agents use", None),
-    ("rate_limits", "rate_limits.bidder.wait", "Median wait of a high bidder at a rate limit",
-     "for the other 100 agents"),
     ("evaluation", "evaluation.used",
      "Share of its dollar limit that a 1,000-task batch spends before it stops", None),
     ("gateway", "gateway.adds_to_call_p50", "Latency added to a model call, p50",
      "for the direct call"),
     ("active_agents", "active_agents.capacity",
      "Streaming agents with a median first byte under 250 ms", "with nginx"),
-    ("active_agents", "active_agents.openai.cpu", "CPU time of a streamed OpenAI call",
-     "with nginx"),
     ("active_agents", "active_agents.anthropic.cpu", "CPU time of a streamed Anthropic call",
      "with nginx"),
-    ("active_agents", "active_agents.openai.large_cpu",
-     "CPU time of an OpenAI call with 100,000 tokens", "with nginx"),
-    ("agents", "agents_cpu", "Share of a core for 5,000 idle agents", None),
-    ("command", "command_cpu_added", "CPU time added to a command", "with GNU `timeout`"),
     ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
      "with a `BTreeMap`"),
     ("transformer_proofs", "verify.gpt2.ms", "Verify a GPT-2 reply, 32 + 32 tokens",
@@ -37,15 +27,44 @@ ROWS: Final = (
 )  # fmt: skip
 """The benchmark, measurement, label and baseline description, if any, of each row."""
 
-PROOF_CASE: Final = "c_mlp_784_128_64_10"
-PROOF_ROWS: Final = (
-    ("prove_ms", "ms", "Zero-knowledge proof of a 784-128-64-10 MLP"),
-    ("proof_bytes", "bytes", "Size of that proof"),
+REPLAYS: Final = (
+    ("oh-swe", "SWE-bench Verified", 261),
+    ("oh-swt", "SWT-bench", 219),
+    ("oh-gaia", "GAIA", 92),
 )
+"""The name, label and number of tasks of each data set in `benches/escalation.py`."""
+POLICIES: Final = {
+    "escalate": "`--escalate`",
+    "chain": "All models in turn, task by task",
+    "top": "Best model alone",
+}
+MICROUSD_PER_RECORDED_USD: Final = 100_000
+"""The replay pays its mock a tenth of each recorded cost."""
+
+
+def tasks_per_dollar() -> Iterator[str]:
+    """Yields the lines of the table of replays, in the dollars of the original runs."""
+    results = {one.bench: one for one in read_results("escalation", RESULTS_FILE)[1]}
+    yield f"| Benchmark | Tasks | Budget | {' | '.join(POLICIES.values())} |"
+    yield "|---" * (3 + len(POLICIES)) + "|"
+    for name, label, tasks in REPLAYS:
+        runs = [results[f"escalation.{name}.quarter_{policy}"] for policy in POLICIES]
+        assert runs[0].total_microusd is not None
+        budget_usd = runs[0].total_microusd / MICROUSD_PER_RECORDED_USD
+        cells = " | ".join(_replay_cell(run, tasks) for run in runs)
+        yield f"| {label} | {tasks} | {budget_usd:.0f} USD | {cells} |"
+
+
+def _replay_cell(run: Measurement, tasks: int) -> str:
+    assert run.value is not None
+    assert run.invoice_microusd is not None
+    solved = tasks * run.value / 100
+    assert abs(solved - round(solved)) < 0.01, f"BUG: {run.bench} did not have {tasks} tasks"
+    return f"{solved * MICROUSD_PER_RECORDED_USD / run.invoice_microusd:.2f} ({run.value:.0f} %)"
 
 
 def headline_figures() -> Iterator[str]:
-    """Yields the table's lines."""
+    """Yields the performance table's lines."""
     yield from ("| Benchmark | Maxwell | Baseline |", "|---|---|---|")
     for benchmark, name, label, baseline in ROWS:
         (result,) = (one for one in read_results(benchmark, RESULTS_FILE)[1] if one.bench == name)
@@ -56,8 +75,3 @@ def headline_figures() -> Iterator[str]:
             continue
         assert result.peer_value is not None
         yield f"| {label} | {value} | {quantity(result.peer_value, result.unit)} {baseline} |"
-    cases = json.loads((DOCS / "images/proofs.json").read_text(encoding="utf-8"))["results"]
-    (case,) = (one for one in cases if one["case"] == PROOF_CASE)
-    for key, unit, label in PROOF_ROWS:
-        ours, ezkl = (quantity(side[key], unit) for side in (case["ours"]["zk"], case["ezkl"]))
-        yield f"| {label} | {ours} | {ezkl} with EZKL |"

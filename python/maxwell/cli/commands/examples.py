@@ -36,14 +36,8 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
     if directory is not None:
         write(source, directory)
         if not settings.quiet:
-            provider, fleet = (
-                shlex.quote(str(directory / "agents" / name))
-                for name in ("scripted_provider.py", "crowd.toml")
-            )
-            print_note(
-                f"copied the examples to {directory}; "
-                f"try `python {provider} --requests-per-minute 600 maxwell run {fleet}`"
-            )
+            script = shlex.quote(str(directory / "agents/escalate.sh"))
+            print_note(f"copied the examples to {directory}; try `sh {script}`")
     elif not inputs:
         for pattern in ("agents/*.toml", "agents/*.sh", "*.toml", "race/*.sh", "*.py"):
             for example in sorted(source.glob(pattern)):
