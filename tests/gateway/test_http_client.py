@@ -20,6 +20,7 @@ from maxwell.gateway.worker.http_client import connection, pacing
 from maxwell.gateway.worker.http_client.dial import Dialer
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
+from maxwell.gateway.worker.http_client.tls import TlsSession
 from maxwell.gateway.worker.serving.connections import DescriptorPool
 from maxwell.gateway.worker.serving.http_helpers import find_proxy
 from maxwell.util.fdio import wait_readable
@@ -243,6 +244,48 @@ def test_response_before_a_corrupt_record_is_kept(rig):
     @rig
     async def _(r):
         assert await r.fetch(await r.listen(corrupt, "https")) == b"ok"
+
+
+def test_tls_content_is_returned_as_soon_as_its_record_is_whole(rig):
+    rng, incoming, outgoing = random.Random(0), ssl.MemoryBIO(), ssl.MemoryBIO()
+
+    @rig
+    async def _(r):
+        server = r.server_tls.wrap_bio(incoming, outgoing, server_side=True)
+        session, is_complete = TlsSession(r.trusted, "localhost"), False
+        while not is_complete:
+            reply, is_complete = session.handshake(outgoing.read())
+            incoming.write(reply)
+            with suppress(ssl.SSLWantReadError):
+                server.do_handshake()
+        for _ in range(500):
+            sizes = rng.choices([1, 2, 30, 16_383, 16_384, 16_385], k=rng.randrange(1, 4))
+            pieces = [rng.randbytes(size) for size in sizes]
+            for piece in pieces:
+                server.write(piece)
+            data = outgoing.read()
+            cut = rng.choice([0, -1, -sizes[-1], rng.randrange(len(data))])
+            content = session.reader.decrypt(data[:cut]) + session.reader.decrypt(data[cut:])
+            assert content == b"".join(pieces)
+        assert not session.reader.is_closed
+
+
+def test_each_request_on_a_connection_has_its_own_timeout(rig):
+    @rig
+    async def _(r):
+        url = await r.provider([OK], [OK[:-1]], [])
+        await r.fetch(url)
+        (idle,) = r.descriptors.spare
+        idle.on_alarm()  # An earlier request's alarm may ring at any time.
+        with closing(await r.send(url)) as response:
+            chunks = response.chunks()
+            assert await anext(chunks) == b"o"
+            response.on_alarm()
+            r.writers[0].write(b"k")
+            assert [chunk async for chunk in chunks] == [b"k"]
+        with pytest.raises(TimeoutError):
+            await r.fetch(url, timeout_s=0.01)
+        assert len(r.writers) == 1
 
 
 def test_response_that_comes_before_the_whole_request_is_read(rig):

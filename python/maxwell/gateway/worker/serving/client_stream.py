@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final
-
-import aiohttp
 
 from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
+from maxwell.gateway.worker.serving.request_parser import HTTP_1_1, Request
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
 
-    from aiohttp import web
+    from maxwell.gateway.worker.serving.client_response import ClientResponse
 
 CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 """Client write timeout, so that a stalled client cannot hold a reservation forever."""
@@ -22,7 +22,7 @@ CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 class ClientStream:
     """Streams a response to a client that may disconnect or stall."""
 
-    def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
+    def __init__(self, request: Request, response: ClientResponse) -> None:
         self._request = request
         self.response = response
         self._transport = request.transport
@@ -32,7 +32,7 @@ class ClientStream:
 
     async def open(self) -> None:
         """Sends the response headers."""
-        if self._request.version < aiohttp.HttpVersion11:
+        if self._request.version < HTTP_1_1:
             self.response.force_close()  # Nothing else marks the end.
         await self._run_or_abort(self.response.prepare(self._request))
         self._is_chunked = self.response.headers.get("Transfer-Encoding") == "chunked"
@@ -71,7 +71,7 @@ class ClientStream:
         if not self._is_aborted:
             await self._run_or_abort(self.response.write_eof())
 
-    async def fail(self, event: bytes) -> web.StreamResponse:
+    async def fail(self, event: bytes) -> ClientResponse:
         """Sends an error event, aborts the connection and returns the response."""
         await self.write(event)
         self.abort()
@@ -84,8 +84,11 @@ class ClientStream:
             self._request.transport.abort()
 
     async def _run_or_abort(self, step: Awaitable[object]) -> None:
+        # A head is not awaited, and a stream's last few bytes cannot fill an empty buffer.
+        transport = self._request.transport
+        may_block = transport is not None and transport.get_write_buffer_size() > 0
         try:
-            async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S):
+            async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S) if may_block else nullcontext():
                 await step
-        except (ConnectionError, aiohttp.ClientError, TimeoutError):
+        except (ConnectionError, TimeoutError):
             self.abort()
