@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
 from maxwell.daemon.replication.replica import encode, replica_name, task_key
 from maxwell.daemon.replication.task_exporter import TaskExporter
+from maxwell.daemon.rpc.ledger_messages import OWN
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.cursor_store import batch_number
 from maxwell.daemon.storage.process_status_views import process_status
@@ -44,6 +45,9 @@ _NEWER_CAUSES: Final = ("provider_credit", "provider_key", "failures_max")
 
 A portable batch can have one only once every node is upgraded.
 """
+INCOME_INTERVAL_S: Final = 30.0
+"""How long the default account's income may wait for another change to be replicated with."""
+_INCOME_KEY: Final = f"balances/{DEFAULT_ACCOUNT}"
 
 
 class LedgerExporter:
@@ -91,6 +95,9 @@ class LedgerExporter:
         self._exported: dict[Table[Any, Any], dict[object, tuple[str, str]]] = defaultdict(dict)
         """The home and key under which each row was exported, to export its deletion."""
         self._leased: dict[tuple[str, str], bytes] = {}
+        self._income: Rows = {}
+        """The default account's balance, if it has risen since it was exported."""
+        self._exported_credits, self._income_due_s = 0, 0.0
 
     def home_of(self, account: str) -> str:
         """Returns the home of an account or grant in this node's ledger."""
@@ -103,6 +110,7 @@ class LedgerExporter:
             table.on_commit = partial(self._on_commit, table)
             self._convert(table, table.load(), rows)
         rows[home] |= self._tasks.snapshot(home)
+        self._income_due_s = 0.0  # The replica may get this balance.
         return rows[home] | {key: row for (of, key), row in self._leases().items() if of == home}
 
     def take_changes(self) -> dict[str, Rows]:
@@ -118,7 +126,26 @@ class LedgerExporter:
         before, self._leased = self._leased, self._leases()
         for (home, key), _ in before.items() ^ self._leased.items():
             rows[home][key] = self._leased.get((home, key), b"")
+        if own := self._defer_income(rows.pop(OWN, {})):
+            rows[OWN] = own
         return dict(rows)
+
+    def _defer_income(self, rows: Rows) -> Rows:
+        """Holds back mere income, which would cost a write a second while any job runs.
+
+        A replica with too low a balance is safe: an adopter has less to spend until the merge.
+        """
+        rows, self._income, engine = self._income | rows, {}, self._engine
+        if _INCOME_KEY not in rows:
+            return rows
+        credits, now_s = int(rows[_INCOME_KEY] or 0), engine.clock.source.monotonic_s()
+        is_earning = engine.processes.current and engine.economy.has_income(DEFAULT_ACCOUNT)
+        is_income = is_earning and len(rows) == 1 and credits >= self._exported_credits
+        if is_income and now_s < self._income_due_s:
+            self._income = rows
+            return {}
+        self._exported_credits, self._income_due_s = credits, now_s + INCOME_INTERVAL_S
+        return rows
 
     def _on_commit(
         self, table: Table[Any, Any], changed: Mapping[Any, Any], dropped: Iterable[Any]
