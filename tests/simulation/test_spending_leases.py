@@ -5,6 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
+from maxwell.cluster.jobs import call_reports
+from maxwell.cluster.jobs.remote_billing import RemoteBilling
+from maxwell.daemon.replication.exporter import INCOME_INTERVAL_S
 from maxwell.daemon.services.remote_call_queue import RemoteCallQueue
 from maxwell.records.call_approvals import LEASE_AHEAD_S, REPORT_INTERVAL_S, SILENCE_S
 from maxwell.records.energy_cost_pair import Amount
@@ -142,3 +145,57 @@ async def test_lease_below_a_call_in_flight_causes_no_extra_reports(world):
         await world.wait(await world.submit(a, "agent", Script((CALL, long)), **AGENT))
     assert invoice(world) == 2 * PRICE
     assert answers.call_count <= 15
+
+
+SLOW_AGENT = Script((CALL, CALL, *(Sleep(2), CALL) * 2, *(Sleep(7), CALL) * 7))
+
+
+@simulated
+async def test_job_that_has_spent_nothing_only_renews_its_lease(world):
+    a, _ = await remote_lab(world)
+    job = await world.submit(a, "agent", SLOW_AGENT, **AGENT)
+    await asyncio.sleep(30)
+    answer, before = RemoteCallQueue.answer, invoice(world)
+    with patch.object(RemoteCallQueue, "answer", autospec=True, side_effect=answer) as answers:
+        await asyncio.sleep(32)
+    assert answers.call_count <= (invoice(world) - before) / PRICE + 1
+    await world.wait(job)
+    await check_all(world)
+
+
+@simulated
+async def test_renewals_keep_a_long_call_from_being_written_off(world):
+    a, _ = await remote_lab(world)
+    await world.submit(a, "agent", Script((CALL, CALL, CALL._replace(duration_s=99))), **AGENT)
+    await asyncio.sleep(SILENCE_S + 3 * REPORT_INTERVAL_S)
+    assert await lab_bill(a) == (2, 2 * PRICE, 0)
+
+
+@simulated
+async def test_slow_answers_do_not_add_up(world, monkeypatch):
+    a, _ = await remote_lab(world)
+    await world.send(task_list(a, [Script((CALL,) * 99)] * 6))
+    await asyncio.sleep(10)
+    approve = RemoteBilling.approve
+
+    async def approve_slowly(*args):
+        await asyncio.sleep(3)
+        return await approve(*args)
+
+    monkeypatch.setattr(call_reports, "GROUP_ITEMS_MAX", 1)
+    monkeypatch.setattr(RemoteBilling, "approve", approve_slowly)
+    for _ in range(SILENCE_S + 2 * REPORT_INTERVAL_S):
+        await asyncio.sleep(1)
+        assert (await lab_bill(a))[2] == 0
+
+
+@simulated
+async def test_income_of_a_node_that_runs_jobs_needs_few_writes(world):
+    a, _ = await world.cluster("a", "b")
+    await drain(a)
+    await world.submit(a, "idle", Script((Sleep(99),)), kind="carried")
+    await asyncio.sleep(5)
+    writes = []
+    world.store_listeners.append(lambda subject, _data: writes.append(subject))
+    await asyncio.sleep(INCOME_INTERVAL_S)
+    assert 1 <= sum(".ledger.b" in one for one in writes) <= 2

@@ -15,6 +15,7 @@ from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
+from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
 from maxwell.util.clock import SYSTEM_CLOCK
 
 J = 1_000_000
@@ -51,8 +52,9 @@ class MoneyServices:
             kill=_ignore,
             usage=usage,
         )
+        scheduler = CallScheduler(None, SYSTEM_CLOCK)
         calls = RemoteCallManager(
-            self.ledger, None, persistent, usage, charges_energy=True, on_charged=_ignore
+            self.ledger, scheduler, persistent, usage, charges_energy=True, on_charged=_ignore
         )
         self.reservations = ReservationManager(
             self.ledger, self.grants, self.accounts, usage, calls

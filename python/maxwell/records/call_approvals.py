@@ -6,7 +6,7 @@ cluster has stored it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -89,6 +89,13 @@ class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The requested size of the lease, including the funds already held."""
 
 
+class Renewal(NamedTuple):
+    """Asks to keep the lease that answered a report, because the attempt has nothing to add."""
+
+    share: str
+    version: int
+
+
 class PayerLimit(msgspec.Struct, frozen=True):
     """A dollar limit that a job shares with others."""
 
@@ -112,3 +119,8 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The funds leased beyond the report's `used`. If None, as from 0.3.0, each call must ask."""
     total_microusd: int | None = None
     """The `total_spend_max` of the attempt's batch."""
+
+
+Report: TypeAlias = CallReport | Renewal
+Answer: TypeAlias = CallAnswer | bool
+"""A `Renewal` is answered with whether it is granted. If not, a full report follows."""

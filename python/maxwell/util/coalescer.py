@@ -7,26 +7,35 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Hashable
 
 ITEMS_MAX: Final = 500
-"""A call with this many items accepts no more, which keeps it within one NATS message."""
+"""The most items in a call, which keeps it within one NATS message."""
 
+K = TypeVar("K", bound="Hashable")
 T = TypeVar("T")
 
 
-class Coalescer(Generic[T]):
+class Coalescer(Generic[K, T]):
     """Calls `send` once at a time for each key, with all the items that arrived in the meantime."""
 
     def __init__(
-        self, send: Callable[[str, list[T]], Awaitable[None]], items_max: int = ITEMS_MAX
+        self, send: Callable[[K, list[T]], Awaitable[None]], items_max: int = ITEMS_MAX
     ) -> None:
         self._send, self._items_max = send, items_max
-        self._unsent: dict[str, list[T]] = {}
-        self._latest: dict[str, asyncio.Task[None]] = {}
+        self._unsent: dict[K, list[T]] = {}
+        self._latest: dict[K, asyncio.Task[None]] = {}
 
-    async def add(self, key: str, items: list[T]) -> None:
-        """Returns once the items have been sent, or raises the error of their call."""
+    async def add(self, key: K, items: list[T]) -> None:
+        """Returns once the items have been sent, or raises the first error of their calls."""
+        calls: dict[asyncio.Task[None], None] = {}
+        for item in items:
+            self._open_group(key).append(item)
+            calls[self._latest[key]] = None
+        for call in calls:
+            await asyncio.shield(call)
+
+    def _open_group(self, key: K) -> list[T]:
         group = self._unsent.get(key)
         if group is None or len(group) >= self._items_max:
             group = self._unsent[key] = []
@@ -34,10 +43,9 @@ class Coalescer(Generic[T]):
             task = self._latest[key] = asyncio.create_task(call, context=Context())
             # Retrieves the error, which asyncio would log if every caller was cancelled.
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        group.extend(items)
-        await asyncio.shield(self._latest[key])
+        return group
 
-    async def _call(self, key: str, group: list[T], previous: asyncio.Task[None] | None) -> None:
+    async def _call(self, key: K, group: list[T], previous: asyncio.Task[None] | None) -> None:
         if previous is not None:
             await asyncio.wait([previous])
         if self._unsent.get(key) is group:

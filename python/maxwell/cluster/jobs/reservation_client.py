@@ -52,12 +52,11 @@ class ReservationClient:
     async def reserve_with_others(self, account: str, credits: int) -> str:
         """Like `reserve`, but concurrent calls share a reservation, of which a node has few."""
         found: list[str] = []
-        await self._groups.add(f"{credits} {account}", [found])
+        await self._groups.add((account, credits), [found])
         return found[0] if found else await self.reserve(account, credits)
 
-    async def _reserve_group(self, key: str, results: list[list[str]]) -> None:
-        credits, _, account = key.partition(" ")
-        shares = await self._reserve(account, int(credits), len(results))
+    async def _reserve_group(self, key: tuple[str, int], results: list[list[str]]) -> None:
+        shares = await self._reserve(*key, len(results))
         for found, share in zip(results, shares, strict=False):
             found.append(self._issue(share))
 

@@ -13,7 +13,7 @@ import msgspec
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Process
 from maxwell.config.tasks import TaskTemplate
-from maxwell.records.call_approvals import CallAnswer, CallReport
+from maxwell.records.call_approvals import Answer, Report
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
 
@@ -59,14 +59,14 @@ class Bill(msgspec.Struct, frozen=True):
 class ReportCalls(msgspec.Struct, frozen=True, tag="report_calls"):
     """Has the model calls of remote attempts charged and approved. Peers also send this."""
 
-    reports: list[CallReport]
+    reports: list[Report]
     home: str = ""
 
 
 class CallAnswers(msgspec.Struct, frozen=True, tag="call_answers"):
     """The response to `ReportCalls`, in the same order."""
 
-    answers: list[CallAnswer]
+    answers: list[Answer]
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):

@@ -31,5 +31,6 @@ def start_judge(
     judge.paused_by, judge.last_ports = job.paused_by, job.last_ports
     judge.fleet_warnings, judge.bid_reasons = job.fleet_warnings, job.bid_reasons
     judge.replicates_usage = job.replicates_usage
+    judge.funds.may_reserve_more = job.funds.may_reserve_more
     if job.epoch:
         engine.processes.set_lease_epoch(judge, job.epoch)

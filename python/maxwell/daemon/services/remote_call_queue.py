@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Final, Self
 
 from msgspec.structs import astuple
@@ -181,21 +182,29 @@ class RemoteCallQueue(PurseOwner):
         warning = self._limits.take_warning()
         return CallAnswer(dict(self._amounts), ceiling, limits, warning, lease, total)
 
-    def _lease(self, wanted: Amount) -> Amount | None:
-        """Holds as much of `wanted` as no other call needs. Only a report can lower the hold."""
-        if self.calls.waiting or None in self._amounts.values():
-            return None
-        units, held = list(astuple(wanted)), astuple(self.held)
+    def lease_max(self, held: Amount = NOTHING) -> Amount | None:
+        """Returns the largest lease for a job with `held`, or None if other calls need the funds.
+
+        It is the same for all the jobs of one account and batch.
+        """
+        units = [sys.maxsize, sys.maxsize]
         for member in self.shared_limits:
             if (room := member.room()) is not None:
                 limit = member.limit
                 if limit.queue or room.free <= 0:
                     return None
-                part = (room.free + held[limit.dimension]) // (_LEASE_DIVISOR * limit.jobs)
+                free = room.free + astuple(held)[limit.dimension]
+                part = free // (_LEASE_DIVISOR * limit.jobs)
                 units[limit.dimension] = min(units[limit.dimension], part)
-        if self._amounts and not fits(self.held, units):
+        return Amount(*units)
+
+    def _lease(self, wanted: Amount) -> Amount | None:
+        """Holds as much of `wanted` as no other call needs. Only a report can lower the hold."""
+        if self.calls.waiting or None in self._amounts.values():
             return None
-        lease = Amount(*units)
+        lease = (most := self.lease_max(self.held)) and wanted.at_most(most)
+        if lease is None or (self._amounts and not fits(self.held, astuple(lease))):
+            return None
         self.set_in_flight(self._reported + lease.beyond(self.held), self._sent_calls)
         return lease
 

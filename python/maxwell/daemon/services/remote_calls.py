@@ -10,6 +10,7 @@ its final bill includes them.
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from itertools import count
 from operator import sub
 from typing import TYPE_CHECKING, Final
@@ -24,13 +25,14 @@ from maxwell.records.call_approvals import SILENCE_S, CallAnswer, CallUsage
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
 
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
-    from maxwell.records.call_approvals import CallReport
+    from maxwell.records.call_approvals import CallReport, Renewal
+    from maxwell.records.energy_cost_pair import Amount
 
 _CHECK_INTERVAL_S: Final = 1.0
 
@@ -68,7 +70,10 @@ class RemoteCallManager:
         self._heard: dict[str, tuple[float, int]] = {}
         """The time and version of the latest report, for the shares that have a queue."""
         self._numbers = count(-2, -1)  # Those of the gateway's own jobs are positive.
-        self._checked_s = 0.0
+        self._sandboxes: dict[str, dict[str, None]] = {}
+        """The `SHARE/PID` of the sandboxes that have a row or a queue, by share."""
+        self._unposted: dict[str, list[CallUsage]] | None = None
+        self._check_at_s = 0.0
         for share, row in self._table.load().items():
             self._restore(share, row)
 
@@ -90,13 +95,19 @@ class RemoteCallManager:
 
     def _restore(self, share: str, row: RemoteCallsRow) -> None:
         self._rows[share] = row
+        self._index(share)
         if row.lost_day is not None:
             self._ledger.held_remotely[row.payer] += row.held.energy_uj
         elif row.in_flight or row.held != NOTHING:
             self._queue(share, row).set_in_flight(row.held, row.in_flight)
 
+    def _index(self, share: str) -> None:
+        if "/" in share:
+            self._sandboxes.setdefault(share.partition("/")[0], {})[share] = None
+
     def _queue(self, share: str, row: RemoteCallsRow) -> RemoteCallQueue:
         if share not in self._queues:
+            self._index(share)
             self._heard[share] = self._clock.monotonic_s(), row.version
             self._queues[share] = RemoteCallQueue(
                 self._ledger,
@@ -118,10 +129,25 @@ class RemoteCallManager:
 
     def _forget(self, share: str) -> None:
         self._close_queue(share)
+        if parts := self._sandboxes.get(owner := share.partition("/")[0]):
+            parts.pop(share, None)
+            if not parts:
+                del self._sandboxes[owner]
         if (row := self._rows.pop(share, None)) is not None:
             del self._table[share]
             if row.lost_day is not None:
                 self._ledger.held_remotely[row.payer] -= row.held.energy_uj
+
+    @contextmanager
+    def one_posting(self) -> Generator[None]:
+        """Adds a group of reports to each account's usage at once. Limits count each in turn."""
+        unposted = self._unposted = {}
+        try:
+            yield
+        finally:
+            self._unposted = None
+            for payer, parts in unposted.items():
+                self._post(payer, CallUsage(*map(sum, zip(*map(astuple, parts), strict=True))))
 
     def report(self, payer: str, report: CallReport) -> CallAnswer:
         """Charges an attempt's settled calls, and decides on those that wait."""
@@ -133,19 +159,38 @@ class RemoteCallManager:
         self._heard[share] = self._clock.monotonic_s(), report.version
         queue.update(report)
         row = self._charge(row, report.used)
-        may_lease = report.lease and (not row.batch or self._has_charges(row.batch))
-        answer = queue.answer(row.used, report.lease if may_lease else None)
+        answer = queue.answer(row.used, report.lease if self._may_lease(row) else None)
         row = replace(row, held=queue.held, in_flight=queue.in_flight)
         if row != stored:
             self._rows[share] = self._table[share] = replace(row, version=report.version)
-            if (row.used, row.lost_day) != (stored.used, stored.lost_day) or not stored.version:
+            # A lease ends with a report, a write-off or a bill, which then charges the task.
+            is_leased = answer.lease and row.held != NOTHING
+            if not is_leased or stored.lost_day is not None or not stored.version:
                 self._attribute(share, row)
         return answer
+
+    def renew(self, renewals: list[Renewal]) -> set[str]:
+        """Extends the leases that a report would leave whole, and returns their shares."""
+        now_s, renewed = self._clock.monotonic_s(), set[str]()
+        sizes: dict[tuple[str, str], Amount | None] = {}
+        for share, version in renewals:
+            row, heard = self._rows.get(share), self._heard.get(share)
+            if row is None or heard is None or heard[1] != version:
+                continue
+            if (key := (row.payer, row.batch)) not in sizes:
+                sizes[key] = self._queues[share].lease_max() if self._may_lease(row) else None
+            if (most := sizes[key]) and row.held.at_most(most) == row.held:
+                self._heard[share] = now_s, version
+                renewed.add(share)
+        return renewed
+
+    def _may_lease(self, row: RemoteCallsRow) -> bool:
+        return not row.batch or self._has_charges(row.batch)
 
     def finish(self, share: str, payer: str, used: CallUsage | None) -> None:
         """Charges the rest of an attempt's calls. `used` is None if its node was lost."""
         job = RemoteCallsRow(payer)
-        for part in [one for one in {**self._queues, **self._rows} if one.startswith(f"{share}/")]:
+        for part in list(self._sandboxes.get(share, ())):
             row = self._rows.get(part, job)
             job = RemoteCallsRow(payer, row.batch, job=row.job)
             self.finish(part, payer, used and row.used)
@@ -174,9 +219,10 @@ class RemoteCallManager:
     def poll(self) -> None:
         """Charges the calls of silent attempts as unconfirmed, so that no call waits for them."""
         now_s = self._clock.monotonic_s()
-        if not self._heard or now_s - self._checked_s < _CHECK_INTERVAL_S:
+        if not self._heard or now_s < self._check_at_s:
             return
-        self._checked_s = now_s
+        recent = (heard_s for heard_s, _ in self._heard.values() if now_s - heard_s <= SILENCE_S)
+        self._check_at_s = max(now_s + _CHECK_INTERVAL_S, min(recent, default=now_s) + SILENCE_S)
         for share, (heard_s, _) in list(self._heard.items()):
             if now_s - heard_s > SILENCE_S and not self._queues[share].is_idle:
                 self._close_queue(share)
@@ -208,7 +254,7 @@ class RemoteCallManager:
         """Charges what `used` adds to the calls that are already paid for."""
         if (used := CallUsage(*map(max, astuple(used), astuple(row.used)))) == row.used:
             return row
-        added = CallUsage(*(a - b for a, b in zip(astuple(used), astuple(row.used), strict=True)))
+        added = CallUsage(*map(sub, astuple(used), astuple(row.used)))
         ledger = self._ledger
         available = max(0, ledger.held(row.payer) - ledger.withheld[row.payer])
         credits = min(added.credits, available) * self._pays_energy(row.payer)
@@ -227,13 +273,19 @@ class RemoteCallManager:
             daily.spend(row.payer, cost)
         totals.reserve(row.batch, cost)
         totals.spend(row.batch, cost)
+        if days_ago or self._unposted is None:
+            self._post(row.payer, added, days_ago)
+        else:
+            self._unposted.setdefault(row.payer, []).append(added)
+
+    def _post(self, payer: str, added: CallUsage, days_ago: int = 0) -> None:
         used = Used(
             paid_credits=added.credits,
             model_calls=added.calls,
-            model_cost_microusd=cost,
+            model_cost_microusd=added.cost_microusd,
             unconfirmed_microusd=added.unconfirmed_microusd,
         )
-        self._usage.record_bill(row.payer, used, days_ago=days_ago)
+        self._usage.record_bill(payer, used, days_ago=days_ago)
 
     def _today(self) -> int:
         return int(self._ledger.daily_limits.clock()) // DAY_S

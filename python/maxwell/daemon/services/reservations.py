@@ -29,7 +29,7 @@ from maxwell.errors import NodeError
 from maxwell.grants.token import PREFIX
 from maxwell.market.dollar_payers import BALANCE_MIN
 from maxwell.market.grant_limits import Allowance
-from maxwell.records.call_approvals import CallAnswer, CallUsage
+from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage, Renewal
 
 if TYPE_CHECKING:
     from maxwell.daemon.rpc.batch_messages import Bill, ReportCalls, ReservationOperation
@@ -89,14 +89,19 @@ class ReservationManager:
     def approve(self, request: ReportCalls) -> CallAnswers:
         """Answers reports on model calls. An attempt whose share has been settled gets none."""
         self._require_home(request.home)
+        reports = request.reports
+        # These go first, because a call that must wait ends the other leases.
+        with self._calls.one_posting():
+            answers = iter([self._answer(one) for one in reports if isinstance(one, CallReport)])
+        renewed = self._calls.renew([one for one in reports if isinstance(one, Renewal)])
         return CallAnswers(
-            [
-                CallAnswer(dict.fromkeys(ask.id for ask in report.asks))
-                if (found := self._find(report.share)) is None
-                else self._calls.report(found[2].payer, report)
-                for report in request.reports
-            ]
+            [one.share in renewed if isinstance(one, Renewal) else next(answers) for one in reports]
         )
+
+    def _answer(self, report: CallReport) -> CallAnswer:
+        if (found := self._find(report.share)) is None:
+            return CallAnswer(dict.fromkeys(ask.id for ask in report.asks))
+        return self._calls.report(found[2].payer, report)
 
     def finish_revoked(self) -> None:
         """Charges the calls in flight of the reservations that the operator has revoked."""

@@ -2,7 +2,8 @@
 
 `maxwell.daemon.services.remote_calls` answers there. A job has one report outstanding at a time, so
 each report replaces what the previous answer had approved. Jobs that stay within their leases
-report together, every `REPORT_INTERVAL_S`. The others report each change at once.
+report together, every `REPORT_INTERVAL_S`, with a mere `Renewal` if they have spent nothing since.
+The others report each change at once.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from maxwell.records.call_approvals import (
     REPORT_INTERVAL_S,
     CallAnswer,
     CallReport,
+    Renewal,
+    Report,
     call_usage,
 )
 from maxwell.records.energy_cost_pair import NOTHING, Amount
@@ -30,6 +33,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
     from maxwell.gateway.engine.handle import Gateway
     from maxwell.market.payer_limits import RemoteLimits
+    from maxwell.records.call_approvals import Answer
 
 RETRY_NS: Final = NS_PER_S // 4
 RETRY_NS_MAX: Final = NS_PER_S
@@ -53,7 +57,7 @@ class PayerReports:
     """
 
     def __init__(self) -> None:
-        self.send: Callable[[str, list[tuple[int, CallReport]]], object] = lambda _home, _all: None
+        self.send: Callable[[str, list[tuple[int, Report]]], object] = lambda _home, _all: None
         self.on_lease: Callable[[ProcessEntry], None] = lambda _job: None
         self.changed: Final[dict[RemotePayer, None]] = {}
         self._payers: dict[int, RemotePayer] = {}
@@ -87,7 +91,7 @@ class PayerReports:
         """Sends the reports that have changed, and repeats those that are due."""
         if not (self._payers or self._last_reports):
             return
-        due, groups = list(self.changed), defaultdict[str, list[tuple[int, CallReport]]](list)
+        due, groups = list(self.changed), defaultdict[str, list[tuple[int, Report]]](list)
         self.changed.clear()
         is_group_due = now_ns >= _next_group_ns(self._checked_ns)
         if is_group_due or now_ns - self._checked_ns >= RETRY_NS // 2:
@@ -102,9 +106,7 @@ class PayerReports:
         for home, group in groups.items():
             self.send(home, group)
 
-    def on_answers(
-        self, answers: Iterable[tuple[int, int, CallAnswer | None]], now_ns: int
-    ) -> None:
+    def on_answers(self, answers: Iterable[tuple[int, int, Answer | None]], now_ns: int) -> None:
         """Applies answers, each given with its process number and the report's version."""
         for number, version, answer in answers:
             if (payer := self._payers.get(number)) is not None:
@@ -150,7 +152,10 @@ class RemotePayer:
             self._share += f"/{entry.pid}"
             self._job_models = tuple(model.negated() for model in entry.models)
             self._job_credits = -self._energy.outside_spent
-        self._sent: CallReport | None = None
+        self._sent: Report | None = None
+        self._renewable: CallReport | None = None
+        """The latest report, if it was answered with all the lease that it requested."""
+        self._has_unreported_call = False
         self._is_changed = False
         self._due_ns: int | None = None
         self._retry_ns = RETRY_NS
@@ -187,7 +192,7 @@ class RemotePayer:
         """Has a report sent as soon as none is outstanding, unless the lease covers the change."""
         self._is_changed, self._reports.changed[self] = True, None
 
-    def take_report(self, now_ns: int) -> CallReport | None:
+    def take_report(self, now_ns: int) -> Report | None:
         """Returns the report to send now, if any."""
         lease, asked = self._lease, self._approvals.asked
         if self._is_changed and self._sent is None and not asked:
@@ -201,8 +206,19 @@ class RemotePayer:
         is_busy = bool(asked or self._gateway.calls.in_flight)
         wanted = lease.request(self._spent, self._held, own, is_busy=is_busy)
         self._has_asked_for_lease |= wanted is not None
-        self._sent, self._is_changed, self._due_ns = self._report(wanted), False, now_ns + LOST_NS
+        self._sent = self._renewal(wanted) or self._report(wanted)
+        self._is_changed, self._due_ns = False, now_ns + LOST_NS
         return self._sent
+
+    def _renewal(self, wanted: Amount | None) -> Renewal | None:
+        """Returns None if the payer needs a report. A short call is reported only once it ends."""
+        last, spent = self._renewable, self._spent
+        if last is None or wanted is None or self._sent or self._has_unreported_call:
+            return None
+        if spent != last.used.amount or not self._lease.covers(spent + wanted):
+            return None
+        self._has_unreported_call = len(self._gateway.calls.in_flight) != last.in_flight
+        return Renewal(last.share, last.version)
 
     def abandon_report(self) -> None:
         if self._sent is not None:
@@ -210,6 +226,7 @@ class RemotePayer:
 
     def _report(self, wanted: Amount | None) -> CallReport:
         self._version += 1
+        self._renewable, self._has_unreported_call = None, False
         config, energy = self._config, self._energy
         bill = total((*self._job_models, *self._entry.models))
         credits = self._job_credits + energy.outside_spent
@@ -229,10 +246,25 @@ class RemotePayer:
             lease=wanted,
         )
 
-    def on_answer(self, version: int, answer: CallAnswer | None, now_ns: int) -> None:
+    def on_answer(self, version: int, answer: Answer | None, now_ns: int) -> None:
         """Applies the reply to a report. `answer` is None if the payer was unreachable."""
         if (sent := self._sent) is None or sent.version != version:
             return
+        if isinstance(sent, Renewal):
+            self._on_renewal(now_ns, is_granted=answer is True)
+        else:
+            self._on_decision(sent, answer if isinstance(answer, CallAnswer) else None, now_ns)
+
+    def _on_renewal(self, now_ns: int, *, is_granted: bool) -> None:
+        self._sent, self._due_ns = None, _next_group_ns(now_ns)
+        if is_granted:
+            self._lease.renew(self._lease.ceiling)
+        else:
+            self._renewable, self._due_ns = None, now_ns
+        if self._is_changed or not is_granted:
+            self.on_change()
+
+    def _on_decision(self, sent: CallReport, answer: CallAnswer | None, now_ns: int) -> None:
         is_waiting = answer is None or (sent.asks and not answer.amounts)
         self._sent, self._due_ns = None, now_ns + self._retry_ns
         self._retry_ns = min(RETRY_NS_MAX, 2 * self._retry_ns) if is_waiting else RETRY_NS
@@ -250,6 +282,7 @@ class RemotePayer:
         if self._lease.ceiling is not None and answer.lease is None:
             self.on_change()  # A lease that the payer has recalled goes back at once.
         self._lease.renew(answer.lease and sent.used.amount + answer.lease)
+        self._renewable = sent if answer.lease == sent.lease and not sent.asks else None
         self._gateway.serve()
         self._store_lease()
         approved = {number for number, amount in answer.amounts.items() if amount is not None}
