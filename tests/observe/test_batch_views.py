@@ -7,7 +7,7 @@ from maxwell.api.models import BatchProgress
 from maxwell.cli.commands.usage_report import _all_tasks
 from maxwell.daemon.storage.task_outcomes import BLOCKERS
 from maxwell.errors import NodeError
-from maxwell.observe.batch_explanation import detail_lines, progress_line, retry_hint
+from maxwell.observe.batch_explanation import cut_warning, detail_lines, progress_line, retry_hint
 from maxwell.observe.batch_format import batch_lines
 from maxwell.observe.process_list_format import explain_batch
 from maxwell.observe.task_table import TaskTable
@@ -130,3 +130,13 @@ def test_table_that_breaks_off_is_an_error():
 
     with pytest.raises(NodeError, match="after 1 of 2 tasks"):
         list(_all_tasks(Truncated(), 2))
+
+
+@pytest.mark.parametrize(("spent_microusd", "raises_total"), [(10**5, False), (6 * 10**6, True)])
+def test_cut_reply_is_not_blamed_on_a_total_with_room(spent_microusd, raises_total):
+    failures = {"a reply was shortened to fit in --total-spend-max or another limit": 1}
+    status = batch(succeeded=99, failed=1, failures=failures, total_spend_max_microusd=10**7)
+    bill = replace(status.models[0], cost_microusd=spent_microusd, truncated=1)
+    advice = cut_warning(replace(status, outcome="finished", models=(bill,)))
+    assert ("eval --total-spend-max" in advice) == raises_total
+    assert ("energy" in advice) != raises_total

@@ -156,6 +156,8 @@ def retry_command(batch: Process, *, raises_total: bool = False) -> str:
         command += f" --spend-max {higher_limit(own, bill)}"
     if (limit := progress.total_spend_max_microusd) is not None:
         needed = _rest_microusd(batch)
+        if 2 * bill.cost_microusd < limit:  # It was the other limit, such as the account's energy.
+            causes = causes.replace(f"{_TOTAL_OPTION} or another limit", "")
         if raises_total or _TOTAL_OPTION in causes or bill.cost_microusd + needed > limit:
             command += f" {_TOTAL_OPTION} {cost_argument(max(limit, bill.cost_microusd) + needed)}"
     return command
@@ -172,9 +174,10 @@ def cut_warning(process: Process) -> str:
         process.reason,
         *process.batch.failures,
     )
-    advice = _retry_advice(
-        process, "to repeat them with a higher limit, " if is_known else "raise the limit, and "
-    )
+    unknown = "raise the limit on its energy, grant or account, and "
+    if any("--conversation-spend-max" in cause for cause in process.batch.failures):
+        unknown = "raise the limit, and "
+    advice = _retry_advice(process, "to repeat them with a higher limit, " if is_known else unknown)
     when = "" if process.outcome else " once the batch has ended"
     return f"{cut_text(replies)}, and such tasks count as failed; {advice}{when}"
 
