@@ -47,6 +47,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.environment import configured_providers
+from maxwell.util.ticks import until_tick_s
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
@@ -385,7 +386,7 @@ class Member:
             if status != last_logged:
                 last_logged = status
                 log(status)
-            timer = loop.call_later(RECONCILE_INTERVAL_S, self._rows.wakeup.set)
+            timer = loop.call_later(until_tick_s(RECONCILE_INTERVAL_S), self._rows.wakeup.set)
             await self._rows.wakeup.wait()
             timer.cancel()
 
@@ -439,7 +440,7 @@ class Member:
 
     async def _prune_jobs(self) -> None:
         while True:
-            await asyncio.sleep(PRUNE_INTERVAL_S)
+            await asyncio.sleep(until_tick_s(PRUNE_INTERVAL_S))
             await self._rows.prune(self.retained_ids, self.pinned.live_names)
 
     async def _maintain_stream(self, store: ClusterStore) -> None:

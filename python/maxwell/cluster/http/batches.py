@@ -40,6 +40,7 @@ from maxwell.daemon.rpc.batch_messages import (
 )
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.exit_causes import Cancellation
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -53,6 +54,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
 
 POLL_INTERVAL_S: Final = 0.5
+QUIET_SYNC_S: Final = 2.0
+"""Replaces that interval for syncs with the engine, while no batch has a job to start."""
 """Interval between checks for killed batches and lost nodes, and between retries."""
 KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
@@ -92,6 +95,7 @@ class BatchSubmitter:
         self._due = member.reconciler.due_jobs()
         self._epoch = 0
         self._polled_ms = 0
+        self._sync_at_s = 0.0
         self._underfunded = 0
         self._needs_sync = self._is_admitting = False
         self._wakeup = asyncio.Event()
@@ -180,7 +184,7 @@ class BatchSubmitter:
                     self._homes = set()
                     await asyncio.sleep(POLL_INTERVAL_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_INTERVAL_S):
+                    async with asyncio.timeout(until_tick_s(POLL_INTERVAL_S)):
                         await self._wakeup.wait()
         finally:
             self._homes = set()
@@ -200,7 +204,7 @@ class BatchSubmitter:
             member.billing.shares.keep_only(self._homes)
             for batch in [b for b in self._batches.values() if b.template.home not in homes]:
                 self._drop(batch)
-        if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000:
+        if member.now_ms() - self._polled_ms >= POLL_INTERVAL_S * 1_000 / 2:
             self._polled_ms = member.now_ms()
             if not is_full:
                 await self._corrections.poll()
@@ -252,7 +256,10 @@ class BatchSubmitter:
 
     def _poll(self) -> None:
         """Looks for the changes that no row update announces."""
-        if self._batches or self._is_admitting:
+        now_s, batches = asyncio.get_running_loop().time(), self._batches.values()
+        is_busy = any(b.state.queued or b.waiting or not b.jobs for b in batches)
+        if is_busy or self._is_admitting or (batches and now_s >= self._sync_at_s):
+            self._sync_at_s = now_s + until_tick_s(QUIET_SYNC_S)
             self._needs_sync = True
             self._resize_window()
         for job in filter(None, map(self._jobs.get, self._due.take())):

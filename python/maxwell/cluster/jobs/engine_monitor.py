@@ -15,6 +15,7 @@ from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import BatchRoom, GetBatchRoom
 from maxwell.errors import MaxwellError
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 METRICS_INTERVAL_S: Final = 2.0
+VM_SEARCH_MS: Final = 30_000
+"""Interval between searches of `PATH` on a node that lacks the programs for VMs."""
 ANSWER_MS_MAX: Final = 1_000
 """Heartbeats and new jobs wait while the engine has left a request unanswered for this long."""
 SAMPLE_INTERVAL_S: Final = 0.25
@@ -42,6 +45,7 @@ class EngineMonitor:
         self._host = host
         self._member, self._engine, self._full_mw = member, engine, full_mw
         self._asked_ms: int | None = None
+        self._search_at_ms = 0
         self._exited: set[int] = set()
         """The processes that have exited since the latest listing was requested."""
         self._has_processes = asyncio.Event()
@@ -70,7 +74,7 @@ class EngineMonitor:
             self._asked_ms = self._member.now_ms()
             await self.refresh()
             self._asked_ms = None
-            await asyncio.sleep(METRICS_INTERVAL_S)
+            await asyncio.sleep(until_tick_s(METRICS_INTERVAL_S))
 
     async def refresh(self) -> None:
         """Reads the engine's status, and tells peers at once if the node's abilities changed."""
@@ -117,9 +121,12 @@ class EngineMonitor:
             self._member.wake()
             if not processes or (self._has_room() and not is_paced):
                 quiet_s = min(METRICS_INTERVAL_S, QUIET_S_PER_PROCESS * len(processes))
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(quiet_s or METRICS_INTERVAL_S):
+                try:
+                    async with asyncio.timeout(quiet_s or until_tick_s(METRICS_INTERVAL_S)):
                         await self._has_processes.wait()
+                except TimeoutError:
+                    if not processes:
+                        continue
             await asyncio.sleep(max(SAMPLE_INTERVAL_S, SAMPLE_S_PER_PROCESS * len(processes)))
 
     def _has_room(self) -> bool:
@@ -147,6 +154,8 @@ class EngineMonitor:
         node, headroom_mw = info.node, self._full_mw - info.cpu_power_mw
         if node.power_cap_mw is not None:
             headroom_mw = min(headroom_mw, node.power_cap_mw - node.power_mw)
+        if is_search_due := self._member.now_ms() >= self._search_at_ms:
+            self._search_at_ms = self._member.now_ms() + VM_SEARCH_MS
         return replace(
             before,
             cells=node.cells,
@@ -154,5 +163,5 @@ class EngineMonitor:
             price_ppm=max(1_000_000, node.price_ppm),
             headroom_mw=max(0, headroom_mw),
             power_mw=node.power_mw,
-            runs_vms=before.runs_vms or self._host.runs_vms(),
+            runs_vms=before.runs_vms or (is_search_due and self._host.runs_vms()),
         )

@@ -25,6 +25,7 @@ from maxwell.cluster.jobs.peer_files import (
 from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
@@ -183,7 +184,7 @@ class JobFiles:
         member, clock = self._member, self._member.clock
         cleanup_at_s, repair_at_s = clock.monotonic_s() + FIRST_CLEANUP_S, 0.0
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(until_tick_s(POLL_INTERVAL_S))
             rows = self._due_rows()
             await self._pin(rows)
             # Without a lease, this node's view of the jobs may be empty or stale.

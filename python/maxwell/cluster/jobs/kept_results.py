@@ -23,6 +23,7 @@ from maxwell.cluster.jobs.result_store import ResultStore
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -186,7 +187,7 @@ class KeptResults:
                     is_repaired = all([await self._repair(peer) for peer in sorted(lost)])
                 if not is_repaired:
                     self._checked, repair_ms = None, member.now_ms() + REPAIR_RETRY_MS
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(until_tick_s(POLL_INTERVAL_S))
 
     async def _repair(self, lost: str) -> bool:
         """Copies the results that a lost peer had, and returns whether all have a copy again."""

@@ -24,6 +24,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
 from maxwell.daemon.services.reservations import HOLDER
 from maxwell.errors import MaxwellError, NodeError, choices_hint
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
@@ -236,7 +237,7 @@ class RemoteBilling:
         """Retries unpaid bills and maintains reservations."""
         loop = asyncio.get_running_loop()
         while True:
-            poll_at_s = loop.time() + POLL_INTERVAL_S
+            poll_at_s = loop.time() + until_tick_s(POLL_INTERVAL_S)
             while loop.time() < poll_at_s:
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(poll_at_s):

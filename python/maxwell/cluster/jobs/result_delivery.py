@@ -38,6 +38,7 @@ from maxwell.config.job_rules import is_enabled
 from maxwell.daemon.storage.uploads import UPLOADS_DIR, InsufficientStorage, UploadStore
 from maxwell.errors import MaxwellError
 from maxwell.records.task_results import RESULT_DAYS
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -154,7 +155,7 @@ class ResultDelivery:
         member = self._member
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_INTERVAL_S):
+                async with asyncio.timeout(until_tick_s(POLL_INTERVAL_S)):
                     await self._has_batch_exits.wait()
                     await asyncio.sleep(BATCH_DELAY_S)
             self._has_batch_exits.clear()

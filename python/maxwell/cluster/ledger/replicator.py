@@ -20,6 +20,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import Reserve
 from maxwell.daemon.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
@@ -62,7 +63,7 @@ class LedgerReplicator:
         self._requested = self._flushed = 0
         """The number of the latest request for a flush, and of the latest that was met."""
         self._is_changed = False
-        self._rebalanced_s = 0.0
+        self._rebalance_at_s = 0.0
         self._final: Ledgers | None = None
         self._failure = ""
         """The error of the latest attempt to replicate, if it failed."""
@@ -152,7 +153,7 @@ class LedgerReplicator:
             self._notify()
             with suppress(TimeoutError):
                 is_settled = self._holdings.heads or self._reconciler.metrics.problem
-                async with asyncio.timeout(INTERVAL_S if is_settled else RETRY_S):
+                async with asyncio.timeout(until_tick_s(INTERVAL_S if is_settled else RETRY_S)):
                     await self._wakeup.wait()
         if self._final is not None:
             await self._holdings.finish(self._final)
@@ -172,8 +173,8 @@ class LedgerReplicator:
             await holdings.flush()
             if self._is_verified:
                 self._flushed = requested
-        if self._clock.monotonic_s() - self._rebalanced_s >= INTERVAL_S:
-            self._rebalanced_s = self._clock.monotonic_s()
+        if self._clock.monotonic_s() >= self._rebalance_at_s:
+            self._rebalance_at_s = self._clock.monotonic_s() + INTERVAL_S / 2
             await holdings.store.sweep(SWEEP_CHUNKS)
             await self._takeover.rebalance()
 

@@ -21,7 +21,18 @@ if TYPE_CHECKING:
     from maxwell.cluster.transport.bundle import Bundle
 
 
-class _ReplicatedContext(JetStreamContext):
+class _Context(JetStreamContext):
+    """Stops the flow control task of a subscription, which wakes four times a second."""
+
+    async def subscribe_bind(self, *args: Any, **options: Any) -> Any:  # noqa: ANN401
+        subscription: Any = await super().subscribe_bind(*args, **options)
+        # With a callback, the client answers flow control on arrival, and the task has no work.
+        if subscription._sub._cb and (task := subscription._sub._jsi._fctask):
+            task.cancel()
+        return subscription
+
+
+class _ReplicatedContext(_Context):
     """Fails to create a stream until all of its replicas can be placed."""
 
     async def add_stream(self, config: StreamConfig | None = None, **params: object) -> StreamInfo:
@@ -44,7 +55,7 @@ class ReconnectingClient(Client):
 
     def jetstream(self, **opts: Any) -> JetStreamContext:  # noqa: ANN401
         is_replicated = self._bundle and self._bundle.is_replicated
-        return (_ReplicatedContext if is_replicated else JetStreamContext)(self, **opts)
+        return (_ReplicatedContext if is_replicated else _Context)(self, **opts)
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         # The base class misses an account's or user's limit, which follows the handshake.

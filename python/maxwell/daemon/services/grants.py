@@ -589,7 +589,10 @@ class GrantManager:
                 self._terminating.add(entry.number)
                 self._kill(entry, ExitStatus("killed", "grant_ended", f"its grant {why}"))
         self._terminating.intersection_update(entry.number for entry, _ in expired)
-        if ended := [name for name in self._active if grants.invalid_reason(name, now_s)]:
+        may_end = (
+            n for n, g in self._active.items() if not g.is_reservation or grants[n].is_revoked
+        )
+        if ended := [name for name in may_end if grants.invalid_reason(name, now_s)]:
             used = {grants.root_account(process.account) for process in self._processes()}
             ended = [name for name in ended if name not in used]
         for name in ended[:CLOSE_BATCH_MAX]:

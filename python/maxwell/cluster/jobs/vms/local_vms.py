@@ -21,6 +21,7 @@ from maxwell.cluster.jobs.vms.sender import VmSender
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, CLUSTER_CHECKPOINTS_DIR
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.ticks import until_tick_s
 from maxwell.vm.images.store import resolve_image
 
 if TYPE_CHECKING:
@@ -240,7 +241,7 @@ class LocalVms:
         """Periodically deletes the checkpoints that no job can resume."""
         member = self._member
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
+            await asyncio.sleep(until_tick_s(SWEEP_INTERVAL_S))
             incoming = self.receiver.expire()
             names = self.store.names()
             # Without a lease, this node's view of the jobs may be empty or stale.
