@@ -8,6 +8,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+pub(crate) type Bytes<'py> = Bound<'py, PyBytes>;
 type Outline<'py> = (Bound<'py, PyBytes>, Vec<(usize, bool)>, usize, usize, usize);
 
 #[pyfunction]
@@ -119,8 +120,9 @@ impl TextRelay {
 
 impl TextRelay {
     /// Takes all of `data` or none. If the relay must end, returns what it has not taken.
-    pub(crate) fn forward(&mut self, py: Python<'_>, data: Vec<u8>) -> Option<Vec<u8>> {
-        let content = if self.is_chunked { http_chunks::decode(&data) } else { Some(data.clone()) };
+    pub(crate) fn forward<'py>(&mut self, data: Bytes<'py>) -> Option<Bytes<'py>> {
+        let (py, bytes) = (data.py(), data.as_bytes());
+        let content = if self.is_chunked { http_chunks::decode(bytes) } else { Some(bytes.into()) };
         let Some(content) = content else { return Some(data) };
         let run = self.template.get().0.match_run(&content);
         if run.received_bytes < content.len() || run.forwarded.is_empty() {
@@ -135,7 +137,7 @@ impl TextRelay {
         let sent_bytes = sent.and_then(|count| count.extract(py)).unwrap_or(0);
         if sent_bytes < chunk.len() {
             self.unsent = Some(PyBytes::new(py, &chunk[sent_bytes..]).unbind());
-            return Some(Vec::new());
+            return Some(PyBytes::new(py, b""));
         }
         if self.undigested.iter().any(|gap| gap.len() > UNDIGESTED_BYTES_MAX)
             && let Err(error) = self.flush(py)

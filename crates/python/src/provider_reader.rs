@@ -8,7 +8,7 @@ use pyo3::{import_exception, intern};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 
-use crate::gateway::TextRelay;
+use crate::gateway::{Bytes, TextRelay};
 
 import_exception!(ssl, SSLWantReadError);
 
@@ -54,36 +54,44 @@ impl TlsReader {
         })
     }
 
-    fn decrypt(&mut self, py: Python<'_>, received: &[u8]) -> Vec<u8> {
-        let mut content = Vec::with_capacity(received.len());
-        let outcome = self.read_records(py, received, &mut content);
+    fn decrypt<'py>(&mut self, received: &Bytes<'py>) -> Bytes<'py> {
+        let (py, mut records) = (received.py(), Vec::new());
+        let outcome = self.read_records(received, &mut records);
         self.needs_attention = self.is_closed || outcome.is_err();
         if let Err(error) = outcome
             && !error.is_instance_of::<SSLWantReadError>(py)
         {
             (self.is_closed, self.error) = (true, Some(error.into_value(py).into_any()));
         }
-        content
+        match &records[..] {
+            [only] => only.clone(),
+            all => PyBytes::new(py, &all.iter().map(Bytes::as_bytes).collect::<Vec<_>>().concat()),
+        }
     }
 }
 
 impl TlsReader {
-    fn read_records(&mut self, py: Python<'_>, data: &[u8], content: &mut Vec<u8>) -> PyResult<()> {
-        self.write.call1(py, (PyBytes::new(py, data),))?;
+    fn read_records<'py>(
+        &mut self,
+        data: &Bytes<'py>,
+        records: &mut Vec<Bytes<'py>>,
+    ) -> PyResult<()> {
+        let py = data.py();
+        self.write.bind(py).call1((data,))?;
         // `read` allocates this much. Only a record that began in earlier data can be longer.
-        let mut size = data.len().min(RECORD_BYTES);
+        let mut size = data.as_bytes().len().min(RECORD_BYTES);
         while size > 0 {
-            let record = self.read.call1(py, (size,))?;
-            let record: &[u8] = record.extract(py)?;
-            if record.is_empty() {
+            let record = self.read.bind(py).call1((size,))?.cast_into::<PyBytes>()?;
+            let read_bytes = record.as_bytes().len();
+            if read_bytes == 0 {
                 self.is_closed = true;
                 break;
             }
-            content.extend_from_slice(record);
-            size = if record.len() == size && size < RECORD_BYTES {
+            records.push(record);
+            size = if read_bytes == size && size < RECORD_BYTES {
                 RECORD_BYTES
             } else {
-                RECORD_BYTES.min(self.incoming.getattr(py, intern!(py, "pending"))?.extract(py)?)
+                RECORD_BYTES.min(self.incoming.bind(py).getattr(intern!(py, "pending"))?.extract()?)
             };
         }
         Ok(())
@@ -95,7 +103,6 @@ impl TlsReader {
 pub(crate) struct SocketReader {
     pub(crate) descriptor: RawFd,
     sessions: Vec<Py<TlsReader>>,
-    received: Vec<u8>,
     needs_attention: bool,
     #[pyo3(get, set)]
     relay: Option<Py<TextRelay>>,
@@ -107,56 +114,52 @@ pub(crate) struct SocketReader {
 impl SocketReader {
     #[new]
     fn new(descriptor: RawFd, sessions: Vec<Py<TlsReader>>) -> Self {
-        let received = Vec::new();
-        Self {
-            descriptor,
-            sessions,
-            received,
-            needs_attention: false,
-            relay: None,
-            end_errno: None,
-        }
+        Self { descriptor, sessions, needs_attention: false, relay: None, end_errno: None }
     }
 
-    fn read(&mut self, py: Python<'_>) -> Option<Delivery> {
-        self.receive();
-        self.decrypt(py);
-        self.forward(py)
+    fn read<'py>(&mut self, py: Python<'py>) -> Option<Delivery<'py>> {
+        let mut data = self.receive(py);
+        self.decrypt(&mut data);
+        self.forward(data)
     }
 }
 
 /// Any data for the receiver, and whether the socket or a session may have ended or owe a reply.
-pub(crate) type Delivery = (Option<Vec<u8>>, bool);
+pub(crate) type Delivery<'py> = (Option<Bytes<'py>>, bool);
 
 impl SocketReader {
-    pub(crate) fn receive(&mut self) {
+    pub(crate) fn receive<'py>(&mut self, py: Python<'py>) -> Bytes<'py> {
         let socket = borrow_descriptor(&self.descriptor);
-        BUFFER.with_borrow_mut(|buffer| match recv(socket, &mut buffer[..], RecvFlags::DONTWAIT) {
-            Ok((0, _)) => self.end_errno = Some(0),
-            Ok((size, _)) => self.received = buffer[..size].to_vec(),
-            Err(Errno::AGAIN | Errno::INTR) => {}
-            Err(error) => self.end_errno = Some(error.raw_os_error()),
-        });
-        self.needs_attention = self.end_errno.is_some();
+        BUFFER.with_borrow_mut(|buffer| {
+            let size = recv(socket, &mut buffer[..], RecvFlags::DONTWAIT).map(|(size, _)| size);
+            self.end_errno = match size {
+                Ok(0) => Some(0),
+                Ok(_) | Err(Errno::AGAIN | Errno::INTR) => None,
+                Err(error) => Some(error.raw_os_error()),
+            };
+            self.needs_attention = self.end_errno.is_some();
+            PyBytes::new(py, &buffer[..size.unwrap_or(0)])
+        })
     }
 
-    pub(crate) fn decrypt(&mut self, py: Python<'_>) {
+    pub(crate) fn decrypt(&mut self, data: &mut Bytes<'_>) {
         for session in &self.sessions {
-            let mut session = session.borrow_mut(py);
-            self.received = session.decrypt(py, &self.received);
+            let mut session = session.borrow_mut(data.py());
+            *data = session.decrypt(data);
             self.needs_attention |= session.needs_attention;
         }
     }
 
     /// Offers the data to the relay, and returns whatever Python must handle.
-    pub(crate) fn forward(&mut self, py: Python<'_>) -> Option<Delivery> {
-        let mut data = Some(std::mem::take(&mut self.received)).filter(|data| !data.is_empty());
-        if let Some(relay) = &self.relay {
-            data = data.and_then(|data| relay.borrow_mut(py).forward(py, data));
-        }
-        if data.is_some() {
+    pub(crate) fn forward<'py>(&mut self, data: Bytes<'py>) -> Option<Delivery<'py>> {
+        let rest = match &self.relay {
+            _ if data.as_bytes().is_empty() => None,
+            Some(relay) => relay.borrow_mut(data.py()).forward(data),
+            None => Some(data),
+        };
+        if rest.is_some() {
             self.relay = None;
         }
-        (data.is_some() || self.needs_attention).then_some((data, self.needs_attention))
+        (rest.is_some() || self.needs_attention).then_some((rest, self.needs_attention))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::iter::zip;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use rustix::io::Errno;
 
 use crate::provider_reader::{Delivery, SocketReader, borrow_descriptor};
 
-type Deliveries = Vec<(RawFd, Delivery)>;
+type Deliveries<'py> = Vec<(RawFd, Delivery<'py>)>;
 
 /// A set of sockets, and the time of their next round.
 #[pyclass(module = "maxwell._native")]
@@ -55,23 +56,29 @@ impl StreamRounds {
         self.due_at.map(|at| (at - Instant::now()).as_secs_f64())
     }
 
-    fn run_round(&mut self, py: Python<'_>) -> io::Result<Deliveries> {
+    fn run_round<'py>(&mut self, py: Python<'py>) -> io::Result<Deliveries<'py>> {
         let started_at = Instant::now();
         let mut events = Vec::with_capacity(self.readers.len() + 1);
         epoll::wait(&self.epoll, spare_capacity(&mut events), Some(&Timespec::default()))?;
         let ready = events.iter().filter_map(|event| self.readers.get(&event.data.u64()));
         let mut ready: Vec<_> = ready.map(|reader| reader.borrow_mut(py)).collect();
         // Each step is taken for all sockets in turn, which keeps its code in the caches.
-        ready.iter_mut().for_each(|reader| reader.receive());
-        ready.iter_mut().for_each(|reader| reader.decrypt(py));
-        let rest = ready.iter_mut().filter_map(|one| Some((one.descriptor, one.forward(py)?)));
+        let mut received: Vec<_> = ready.iter_mut().map(|reader| reader.receive(py)).collect();
+        zip(&mut ready, &mut received).for_each(|(reader, data)| reader.decrypt(data));
+        let rest = zip(&mut ready, received)
+            .filter_map(|(reader, data)| Some((reader.descriptor, reader.forward(data)?)));
         let deliveries = rest.collect();
         self.due_at = (!ready.is_empty() && self.readers.len() >= self.streams_min)
             .then(|| started_at + self.period.max(2 * started_at.elapsed()));
         Ok(deliveries)
     }
 
-    fn run(&mut self, py: Python<'_>, other: RawFd, timeout_s: f64) -> PyResult<(Deliveries, f64)> {
+    fn run<'py>(
+        &mut self,
+        py: Python<'py>,
+        other: RawFd,
+        timeout_s: f64,
+    ) -> PyResult<(Deliveries<'py>, f64)> {
         let ends_at = Instant::now() + Duration::try_from_secs_f64(timeout_s).unwrap_or_default();
         let (mut deliveries, mut busy) = (Vec::new(), Duration::ZERO);
         loop {
