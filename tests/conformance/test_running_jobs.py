@@ -149,6 +149,15 @@ def test_commands_and_copies_run_in_the_job_and_are_billed_to_it(nodes, connect,
 
 
 @only(*DAEMON_MODES)
+def test_exec_command_starts_as_the_first_choice_of_the_oom_killer(nodes, connect, start):
+    job = start(connect(nodes.worker), confine=True)
+    done = job.exec("cat /proc/$$/oom_score_adj /proc/$PPID/oom_score_adj /proc/1/oom_score_adj")
+    command, server, init = done.stdout.split()
+    assert (command, server) == (b"1000", init)
+    assert job.exec("ls /proc/$$/fd; true").stdout == b"0\n1\n2\n"
+
+
+@only(*DAEMON_MODES)
 def test_detached_commands_files_and_ports_of_a_confined_job(nodes, connect, start):
     node = connect(nodes.home)
     job = node.process(start(connect(nodes.worker), confine=True, memory_max="256MiB").name)

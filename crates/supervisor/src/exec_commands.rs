@@ -1,29 +1,20 @@
 //! The processes that `maxwell exec` starts in a confined job, which die first at its memory limit.
 //!
-//! They descend from the agent's exec servers. `/proc` is read-only in the sandbox, so they get the
-//! highest OOM score from here, which also identifies them once their parent has exited. A job that
-//! imitates a server only chooses which of its processes are killed.
+//! They start with the highest OOM score (`executor/confine/oom_score.py`), which identifies them
+//! and their descendants.
 
-use crate::kernel_files::{read_bytes, words, write};
+use crate::kernel_files::{read_bytes, words};
 use crate::memory::resident_bytes;
-use crate::process_tree::{children_of, kill_each};
+use crate::process_tree::kill_each;
 use crate::sys::{self, Pid};
 
 const OOM_SCORE_ADJ: i32 = 1000;
 const SERVER_ARGUMENTS: &[u8] = b"maxwell-vm-agent\0exec\0";
 
-/// Marks and returns the exec commands among a tree's processes.
-pub(crate) fn mark(pids: &[Pid]) -> Vec<Pid> {
-    let path = |pid: Pid| format!("/proc/{pid}/oom_score_adj");
-    let is_marked = |pid: &Pid| words::<i32>(path(*pid)) == [OOM_SCORE_ADJ];
-    let mut queue: Vec<_> = servers(pids).flat_map(children_of).collect();
-    while let Some(pid) = queue.pop() {
-        if pids.contains(&pid)
-            && (is_marked(&pid) || write(path(pid), &OOM_SCORE_ADJ.to_string()).is_ok())
-        {
-            queue.extend(children_of(pid));
-        }
-    }
+/// Returns the exec commands among a tree's processes.
+pub(crate) fn find(pids: &[Pid]) -> Vec<Pid> {
+    let is_marked =
+        |pid: &Pid| words::<i32>(format!("/proc/{pid}/oom_score_adj")) == [OOM_SCORE_ADJ];
     let found: Vec<_> = pids.iter().copied().filter(is_marked).collect();
     // In some containers, every process inherits this score.
     if found.len() == pids.len() { Vec::new() } else { found }
@@ -41,7 +32,7 @@ fn servers(pids: &[Pid]) -> impl Iterator<Item = Pid> {
 
 /// Kills the largest exec commands if that frees `excess_bytes`, and returns whether it does.
 pub(crate) fn free_memory(pids: &[Pid], excess_bytes: u64) -> bool {
-    let mut sized: Vec<_> = mark(pids).into_iter().map(|pid| (resident_bytes(pid), pid)).collect();
+    let mut sized: Vec<_> = find(pids).into_iter().map(|pid| (resident_bytes(pid), pid)).collect();
     sized.sort_unstable();
     let (mut freed_bytes, mut victims) = (0, Vec::new());
     while freed_bytes < excess_bytes {

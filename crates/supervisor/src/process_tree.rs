@@ -88,7 +88,7 @@ pub(crate) fn descendants() -> impl Iterator<Item = Pid> {
     descendants_except(BTreeSet::new())
 }
 
-pub(crate) fn children_of(pid: Pid) -> Vec<Pid> {
+fn children_of(pid: Pid) -> Vec<Pid> {
     let children = |thread| words::<Pid>(format!("/proc/{pid}/task/{thread}/children"));
     threads(pid).into_iter().flat_map(children).collect()
 }

@@ -136,7 +136,7 @@ impl Sampler {
         self.last_walk = Some((at.now_ns, self.walk_ns));
         self.memory_due_ns = at.now_ns + pacing.measurement_delay_ns(self.walk_ns);
         self.had_exec_commands =
-            self.is_enterable && self.has_memory_limit() && !exec_commands::mark(&pids).is_empty();
+            self.is_enterable && self.has_memory_limit() && !exec_commands::find(&pids).is_empty();
         if let Some(excess @ 1..) = self.sampled_limit.map(|x| self.memory_bytes.saturating_sub(x))
             && !(self.is_enterable && exec_commands::free_memory(&pids, excess))
         {

@@ -109,7 +109,8 @@ impl Launch {
             Stdio::pipes(&mut command, owner).map_err(|e| failure("create a pipe", e))
         }?;
         stdio.resize(self.size);
-        sys::lead_session(&mut command, has_terminal, user);
+        sys::lead_session(&mut command, has_terminal, user)
+            .map_err(|error| failure("start a session", error))?;
         let oom_kills = count_oom_kills();
         let child = command.spawn().map_err(|error| {
             let is_missing = error.kind() == ErrorKind::NotFound;

@@ -183,6 +183,7 @@ class ExecServers:
             os.setsid()
             os.dup2(connection.fileno(), 0)
             os.dup2(1, 2)  # Descriptor 1 is /dev/null.
+            os.dup2(CONTROL, 1)  # For the request that `oom_score` describes.
             reset_signals(b"")
             os.execve(AGENT, ["maxwell-vm-agent", "exec"], original_environment())  # noqa: S606
         finally:

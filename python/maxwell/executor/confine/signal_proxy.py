@@ -21,6 +21,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.executor.confine.init import EXEC_REQUEST, wait_for_events
+from maxwell.executor.confine.oom_score import raise_oom_score
 from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.executor.job_listeners import EXEC_SERVICE, ListenerSpec, open_listeners
 from maxwell.util.syscalls import close_all_except, memfd_create
@@ -120,7 +121,8 @@ def _run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd:
                 http_proxy.start(listeners)
             inbound.start()
             continue
-        inbound.accept_execs()
+        if inbound.accept_exec():
+            continue  # Unread requests of new commands could fill the socket and block init.
         info = signal.sigwaitinfo(handled)
         if info.si_signo == signal.SIGCHLD:
             if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
@@ -157,14 +159,16 @@ class _InboundConnections:
 
             self._forwarder = PortForwarder(ports, self._ask_init)
 
-    def accept_execs(self) -> None:
-        """Passes the waiting exec connections to init. A Unix stream cannot be reconnected."""
+    def accept_exec(self) -> bool:
+        """Passes an exec connection to init, if one waits. A Unix stream cannot be reconnected."""
         with suppress(OSError):
-            while self._exec_listener is not None:
+            if self._exec_listener is not None:
                 connection = int(self._exec_listener._accept()[0])  # type: ignore
                 with suppress(OSError):
                     self._ask_init(bytes([EXEC_REQUEST, 0]), connection)
                 os.close(connection)
+                return True
+        return False
 
     def drain(self) -> None:
         if self._forwarder is not None:
@@ -252,10 +256,15 @@ def _handle_events(control: socket.socket, error_fd: int, inbound: _InboundConne
 
 
 def _receive_event(control: socket.socket) -> bytes:
+    """Returns the next message, after serving an exec command's request that came with it."""
     try:
-        return control.recv(2)
+        message, rights, _, _ = control.recvmsg(2, socket.CMSG_LEN(4))
     except ConnectionResetError:  # Init exited with a request unread. Its last events follow.
-        return control.recv(2)
+        return _receive_event(control)
+    for _, _, descriptor in rights:
+        if descriptor:
+            raise_oom_score(int.from_bytes(descriptor, sys.byteorder))
+    return message
 
 
 def _fail(number: int, error_fd: int) -> NoReturn:
