@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 FILE_BYTES: Final = 1 << 20
 """Holds about 500 calls. When it is full, the next call commits the database."""
-_PAGE_BYTES: Final = 4 << 10
 _HEADER: Final = struct.Struct(">QII")
 """A record's generation, length and CRC-32."""
 
@@ -113,8 +112,7 @@ class RedoLog:
         """Fills the file, so that a record changes no metadata, and returns its descriptor."""
         self._path.touch(0o600)
         with self._path.open("wb", buffering=0) as file:
-            for _ in range(FILE_BYTES // _PAGE_BYTES):  # One write would be cached in large folios.
-                file.write(bytes(_PAGE_BYTES))
+            file.write(bytes(FILE_BYTES))
             os.fsync(file.fileno())
         sync_path(self._path.parent)
         return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
