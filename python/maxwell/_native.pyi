@@ -747,22 +747,14 @@ class SocketReader:
 
 @final
 class StreamRounds:
-    """A set of sockets. Its descriptor is readable when one of them is."""
+    """A set of sockets. Its descriptor is readable when one is. Remove each before closing it."""
 
-    def __new__(cls, streams_min: int, period_ms: int) -> StreamRounds: ...
+    def __new__(cls) -> StreamRounds: ...
     def add(self, reader: SocketReader) -> None: ...
     def remove(self, descriptor: int) -> None: ...
     def fileno(self) -> int: ...
-    def pause_s(self) -> float | None:
-        """Returns the time until the next round; None if it is due as soon as there is data."""
+    def run_round(self) -> tuple[int, list[tuple[int, tuple[bytes | None, bool]]]]:
+        """Reads the readable sockets, and returns their number.
 
-    def run_round(self) -> list[tuple[int, tuple[bytes | None, bool]]]:
-        """Reads each readable socket. Returns descriptors, with results of `SocketReader.read`."""
-
-    def run(
-        self, other: int, timeout_s: float
-    ) -> tuple[list[tuple[int, tuple[bytes | None, bool]]], float]:
-        """Runs rounds until one has results, or the open descriptor `other` is readable.
-
-        The second value is the number of seconds that the rounds took.
+        The second value pairs descriptors with the results of `SocketReader.read` other than None.
         """

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
-_PERIOD_MS: Final = 21
+_PERIOD_S: Final = 0.021
 """How often more streams are read, unless that takes over half of the time. A chunk may be delayed
 by 25 ms.
 """
@@ -28,7 +28,7 @@ class StreamPoller:
 
     def __init__(self) -> None:
         self.loop: Final = asyncio.get_running_loop()
-        self._rounds = StreamRounds(_STREAMS_MIN, _PERIOD_MS)
+        self._rounds = StreamRounds()
         self._receivers: dict[int, _Deliver] = {}
         self._timer: asyncio.TimerHandle | None = None
         self.loop.add_reader(self._rounds.fileno(), self._run_round)
@@ -52,15 +52,17 @@ class StreamPoller:
     def _run_round(self) -> None:
         loop, rounds = self.loop, self._rounds
         started_at = loop.time()
-        for descriptor, delivery in rounds.run_round():
+        read_count, deliveries = rounds.run_round()
+        for descriptor, delivery in deliveries:
             try:
                 self._receivers[descriptor](*delivery)
             except Exception as error:  # A bug must not cost the other streams their data.
                 loop.call_exception_handler({"message": "a stream failed", "exception": error})
-        if (pause_s := rounds.pause_s()) is not None:
+        if read_count and len(self._receivers) >= _STREAMS_MIN:
             if self._timer is None:
                 loop.remove_reader(rounds.fileno())
-            self._timer = loop.call_later(max(pause_s, loop.time() - started_at), self._run_round)
+            spent_s = loop.time() - started_at
+            self._timer = loop.call_later(max(_PERIOD_S - spent_s, spent_s), self._run_round)
         elif self._timer is not None:
             self._timer = None
             loop.add_reader(rounds.fileno(), self._run_round)
