@@ -13,12 +13,15 @@ from maxwell.util.descriptor_limit import raise_descriptor_limit
 from maxwell.util.startup_imports import startup_imports
 
 with startup_imports():
+    from maxwell.gateway.worker.serving.client_connection import READ_BYTES
     from maxwell.gateway.worker.serving.server import run
 
 
 def main() -> None:
     """Runs the gateway server on inherited sockets."""
     raise_descriptor_limit()
+    # Freeing this raises glibc's mmap threshold, so that reads do not map and unmap their buffers.
+    bytes(2 * READ_BYTES)
     control, listener = (socket.socket(fileno=int(number)) for number in sys.argv[1:])
     run(control, listener)
 

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 Handler: TypeAlias = "Callable[[Request], Awaitable[ClientResponse]]"
 
-_UNREAD_BYTES_MAX: Final = 1 << 18
-"""One read of a transport. Reading pauses while more waits for its handler."""
+READ_BYTES: Final = 1 << 19
+"""One read takes a history of 100,000 tokens. Reading pauses while more waits for its handler."""
 _HANDOVER_BYTES_MAX: Final = 1 << 20
 _LINGER_S: Final = 10.0
 """How long the rest of a refused body is read. Many clients see no response until it is sent."""
@@ -59,6 +59,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
+        vars(transport)["max_size"] = READ_BYTES
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -93,7 +94,7 @@ class Connection(asyncio.Protocol):
             fits = len(self._unrouted) + len(data) <= _HANDOVER_BYTES_MAX
             self._unrouted = self._unrouted + data if fits else None
         self._parser.feed(data)
-        if self._parser.unread_bytes > _UNREAD_BYTES_MAX and self.transport is not None:
+        if self._parser.unread_bytes > READ_BYTES and self.transport is not None:
             self.transport.pause_reading()
         if self.task is None:
             self._start_next()
@@ -111,9 +112,9 @@ class Connection(asyncio.Protocol):
         if self.transport is None or not (request.unread or request.is_complete):
             raise ConnectionResetError
         data, request.unread = b"".join(request.unread), []
-        is_paused = self._parser.unread_bytes > _UNREAD_BYTES_MAX
+        is_paused = self._parser.unread_bytes > READ_BYTES
         self._parser.unread_bytes -= len(data)
-        if is_paused and self._parser.unread_bytes <= _UNREAD_BYTES_MAX:
+        if is_paused and self._parser.unread_bytes <= READ_BYTES:
             self.transport.resume_reading()
         return data
 

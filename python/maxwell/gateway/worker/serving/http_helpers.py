@@ -142,7 +142,11 @@ async def read_request(request: Request) -> bytes:
         chunk = await request.writer.read(request)
         received_bytes += len(chunk)
         for number, piece in enumerate(decoder.feed(chunk)):
-            body.write(piece)
+            if body.tell():
+                body.write(piece)
+            else:  # A body that has no further piece is not copied.
+                body = BytesIO(piece)
+                body.seek(len(piece))
             if max(body.tell(), received_bytes) > BODY_BYTES_MAX:
                 raise Refusal("size", f"the request is larger than {BODY_BYTES_MAX >> 20} MiB")
             if not hold_bytes(len(piece), is_request=True):
