@@ -59,7 +59,11 @@ impl Outline {
 #[must_use]
 pub fn outline(data: &[u8], key: &[u8], words: &[&[u8]], complexity_max: usize) -> Option<Outline> {
     str::from_utf8(data).ok()?;
-    let mut scanner = Scanner { data, words, complexity_max, ..Scanner::default() };
+    let mut initials = [0; WORD_BYTES_MAX];
+    for word in words.iter().filter(|word| !word.is_empty()) {
+        initials[word.len() % WORD_BYTES_MAX] |= 1 << (word[0] % 64);
+    }
+    let mut scanner = Scanner { data, words, initials, complexity_max, ..Scanner::default() };
     let mut found = None;
     scanner.skip_space();
     scanner.container(b'{', b'}', |scanner| {
@@ -86,6 +90,8 @@ pub fn outline(data: &[u8], key: &[u8], words: &[&[u8]], complexity_max: usize) 
 struct Scanner<'a> {
     data: &'a [u8],
     words: &'a [&'a [u8]],
+    /// For each length, a bit for the first letter of each word. It rules out most strings.
+    initials: [u64; WORD_BYTES_MAX],
     complexity_max: usize,
     at: usize,
     complexity: usize,
@@ -167,7 +173,9 @@ impl<'a> Scanner<'a> {
         self.at = found.end + 1;
         self.excess_bytes += found.excess_bytes;
         self.must_decode |= if found.excess_bytes == 0 {
-            text.len() <= WORD_BYTES_MAX && self.words.contains(&text)
+            let initials = self.initials[text.len() % WORD_BYTES_MAX];
+            text.first().is_none_or(|first| initials >> (first % 64) & 1 != 0)
+                && self.words.contains(&text)
         } else {
             text.len() <= WORD_BYTES_MAX * ESCAPE_BYTES && !text.contains(&b' ')
         };

@@ -13,10 +13,20 @@ pub(crate) struct JsonString {
 }
 
 /// Scans the string whose content begins at `at`. It does not validate UTF-8.
-pub(crate) fn scan(data: &[u8], mut at: usize) -> Option<JsonString> {
+#[inline]
+pub(crate) fn scan(data: &[u8], at: usize) -> Option<JsonString> {
+    // Most strings are short and have no escape.
+    let short = &data[..data.len().min(at + BLOCK_BYTES)];
+    match next_special(short, at) {
+        Some(end) if data[end] == b'"' => Some(JsonString { end, excess_bytes: 0 }),
+        _ => scan_long(data, at),
+    }
+}
+
+fn scan_long(data: &[u8], mut at: usize) -> Option<JsonString> {
     let mut excess_bytes = 0;
-    // Most strings are short, and a block that has failed would fail again.
-    let mut next_block = at + BLOCK_BYTES / 2;
+    // A block that has failed would fail again.
+    let mut next_block = at;
     loop {
         if at >= next_block {
             at = skip_plain_blocks(data, at);
@@ -41,10 +51,14 @@ pub(crate) fn scan(data: &[u8], mut at: usize) -> Option<JsonString> {
 }
 
 /// Skips blocks with only the commonest escapes, which would each cost a mispredicted branch.
-fn skip_plain_blocks(data: &[u8], mut at: usize) -> usize {
+fn skip_plain_blocks(data: &[u8], start: usize) -> usize {
+    if data.get(start) == Some(&b'"') {
+        return start;
+    }
+    let mut at = start;
     while let Some(block) = data.get(at..).and_then(<[u8]>::first_chunk::<{ BLOCK_BYTES + 1 }>) {
         // Without short circuits, the compiler turns this loop into vector instructions.
-        let mut is_special = block[0] == b'"';
+        let mut is_special = false;
         for index in 0..BLOCK_BYTES {
             let (byte, next) = (block[index], block[index + 1]);
             let (is_escape, is_quote) = (byte == b'\\', next == b'"');
@@ -54,12 +68,14 @@ fn skip_plain_blocks(data: &[u8], mut at: usize) -> usize {
         if is_special {
             break;
         }
-        at += BLOCK_BYTES + usize::from(block[BLOCK_BYTES - 1] == b'\\');
+        // A constant step lets the next block load before this one has.
+        at += BLOCK_BYTES;
     }
-    at
+    at + usize::from(at > start && data[at - 1] == b'\\')
 }
 
 /// Returns the position of the next quote, backslash or control character.
+#[inline]
 fn next_special(data: &[u8], mut at: usize) -> Option<usize> {
     // Flags the bytes below `limit`. Only the lowest flag is reliable.
     let below = |word: u64, limit: u64| word.wrapping_sub(ONES * limit) & !word & HIGH_BITS;
