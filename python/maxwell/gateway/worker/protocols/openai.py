@@ -146,7 +146,7 @@ class Chat(ApiAdapter):
         if usage is None:
             return None
         counts, reported = usage.passes[0][1], response["usage"]
-        hits = map(as_count, map(reported.get, _CACHE_HIT_KEYS))
+        hits = (as_count(reported.get(key)) for key in _CACHE_HIT_KEYS)
         counts["cache_read_tokens"] = counts.get("cache_read_tokens") or max(hits)
         if "grok" in request.model or "gemini" in request.model:
             # Their reasoning tokens are in the total but not in `completion_tokens`.

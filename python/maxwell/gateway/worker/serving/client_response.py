@@ -37,7 +37,7 @@ class ClientResponse:
         self.status: Final = status
         self.headers: Final[CIMultiDict[str]] = CIMultiDict(headers or ())
         self.keeps_alive = True
-        self._body = body
+        self.body: Final = body
         self._stream: Connection | None = None
         self._last_chunk = b""
 
@@ -66,8 +66,8 @@ class ClientResponse:
             return
         connection, body = request.writer, b""
         if self.status not in {204, 304}:
-            self.headers["Content-Length"] = str(len(self._body))
-            body = b"" if request.method == "HEAD" else self._body
+            self.headers["Content-Length"] = str(len(self.body))
+            body = b"" if request.method == "HEAD" else self.body
         if body:
             self.headers.setdefault("Content-Type", "application/octet-stream")
         connection.write(self._head(request) + body[:_WRITE_BYTES])
