@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.routes import Route
 
 _MODELS_PATH: Final = re.compile(r"(?:/v1)?/models(?:/(?P<name>.+))?")
+_LIST_BYTES_MAX: Final = 4 << 20
 _LIST_TIMEOUT_S: Final = 5.0
 
 
@@ -167,7 +168,9 @@ class TransformerService:
             with suppress(Refusal, TimeoutError):
                 async with asyncio.timeout(_LIST_TIMEOUT_S):
                     body = (await forward_free(request, route, self._openai)).body
-                listed = as_object(decode(body)).get("data") if isinstance(body, bytes) else None
+                listed = (
+                    as_object(decode(body)).get("data") if len(body) <= _LIST_BYTES_MAX else None
+                )
                 return [m for m in as_objects(listed) if as_text(m.get("id")) not in self._by_id]
         return []
 
