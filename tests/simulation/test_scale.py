@@ -25,7 +25,7 @@ CALL = Call(Amount(J, 10_000), Amount(2 * J, 12_000), duration_s=2)
 PERIOD_S = 10
 WINDOW_S = math.lcm(PERIOD_S, REPORT_INTERVAL_S)
 """Has whole periods of every agent's calls and of every node's reports."""
-STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 4
+STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 100
 RESULT = Write("result.{MAXWELL_INDEX}.{MAXWELL_FENCE}")
 AGENT = Script((*STEPS, RESULT))
 STEP_S = (0.005, 0.015)
@@ -108,7 +108,8 @@ def cost_per_call(node_count, agent_count):
             home, "agents", AGENT, kind="carried", total_spend_max=f"{5 * agent_count} USD", **terms
         )
         await world.until(lambda: len(batch.members) == agent_count, interval_s=1)
-        await asyncio.sleep(REPORT_INTERVAL_S)
+        # The first two calls size an agent's lease, and are part of the cost of its start.
+        await asyncio.sleep(PERIOD_S + REPORT_INTERVAL_S)
         before = counts.copy()
         await asyncio.sleep(WINDOW_S)
         window, placed = counts - before, Counter(running(world).values())
@@ -116,8 +117,9 @@ def cost_per_call(node_count, agent_count):
         assert placed.total() == agent_count
 
         lost = max(workers, key=lambda node: placed[node.name])
-        for job in batch.members.values():  # Keeps the other nodes from idling for long.
-            job.script = Script((CALL, RESULT))
+        for job in batch.members.values():
+            job.attempts[-1].cut_short()
+            job.script = Script((CALL, RESULT))  # For the attempts that replace lost ones.
         lost.destroy()
         assert (await world.wait(batch)).batch.succeeded == agent_count
         show(f"{node_count} nodes, per task with its calls", counts, agent_count)

@@ -145,6 +145,10 @@ class Attempt:
         self.cpu_ns += used_ns
         return used_ns
 
+    def cut_short(self):
+        """Leaves only the current step and the last one."""
+        del self._steps[1:-1]
+
     def on_reply(self, *, is_refused):
         """Continues after a model call."""
         self._is_calling = False
