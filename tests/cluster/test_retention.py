@@ -18,7 +18,7 @@ from maxwell.util.clock import SYSTEM_CLOCK
     [(True, True, {"delivered"}), (True, False, set()), (False, False, set())],
 )
 def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease, expired):
-    monkeypatch.setattr(file_transfer, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(file_transfer, "POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr(file_transfer, "CLEANUP_S", 0)
     monkeypatch.setattr(file_transfer, "FIRST_CLEANUP_S", 0)
     uploads, rows = UploadStore(tmp_path / "uploads"), {}

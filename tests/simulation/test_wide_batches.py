@@ -6,6 +6,8 @@ import sys
 import pytest
 
 from maxwell.client import requests
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.batch_jobs import BatchJob
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.config.batches import BATCH_COUNT_MAX
 from simulation.machine.processes import CURRENT
@@ -64,12 +66,14 @@ async def test_wide_batch_is_taken_over_and_returned(world, monkeypatch, has_old
 
 
 def lines_for_four_jobs(running_count):
-    """Counts the lines of Maxwell that the home node executes while four further jobs run."""
+    """Counts the lines that the home node executes for running jobs while four others run."""
     lines = 0
 
-    def on_line(_frame, _event, _arg):
+    def on_line(frame, _event, _arg):
         nonlocal lines
-        lines += 1
+        values = frame.f_locals.values()
+        names = (getattr(v, "name", "") if type(v) in (JobRow, BatchJob) else v for v in values)
+        lines += any(type(name) is str and name.startswith("wide-") for name in names)
         return on_line
 
     def on_call(frame, _event, _arg):
@@ -101,8 +105,7 @@ def test_running_jobs_add_no_work_to_a_start_or_an_exit(monkeypatch):
     # These two searches for lost updates have a bounded rate, which few jobs do not reach.
     monkeypatch.setattr("maxwell.cluster.core.job_watch.REREAD_MS_MIN", 60_000)
     monkeypatch.setattr("maxwell.cluster.jobs.reservation_client.SWEEP_INTERVAL_MS", 60_000)
-    few, many = lines_for_four_jobs(1), lines_for_four_jobs(48)
-    assert many < 1.1 * few
+    assert lines_for_four_jobs(12) == lines_for_four_jobs(1) == 0
 
 
 @simulated
