@@ -88,7 +88,8 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
         shell = ["sh", "-c", 'cd "$0" && exec "$@"', str(crowd.directory)]
         home.run("submit", *terms, "--", *shell, *crowd.command("agents", plan))
         crowd.callback(home.run, "kill", "agents", check=False)
-        wait_until("all have started", lambda: lines("ready") >= count)
+        while (ready := lines("ready")) < count:  # A core takes a job only once the last sleeps.
+            wait_until("another agent has started", lambda: lines("ready") > ready)
         crowd.release()
         wait_until("all have leases", lambda: lines("calls") >= 2.5 * count)
 
