@@ -252,3 +252,14 @@ def test_long_queue_is_retried_once_a_second(node: Node, monkeypatch: pytest.Mon
     for entry in queue:
         engine.end(entry, KILLED, 0)
         engine.forget(entry)
+
+
+def test_epoch_after_the_last_exit_is_settled(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        node = Node(stack, tmp_path)
+        for entry in node.sleepers:
+            node.engine.placement.kill(entry.name, KILLED)
+        node.run_until(lambda: not node.engine.processes.current)
+        before = node.visits.count
+        node.pass_second()
+        assert node.visits.count == before + LARGE_FLEET_SETTLE_EPOCHS

@@ -331,7 +331,8 @@ class Engine(ABC):
         if self._idle_jobs is None:
             return True
         self._idle_jobs.wake_changed()
-        return bool(processes.awake) or self._fleet.heat is not None  # Heat control reads power.
+        is_all_idle = processes.idle and not processes.awake
+        return not is_all_idle or self._fleet.heat is not None  # Heat control reads power.
 
     def _is_top_up_urgent(self) -> bool:
         """Returns whether a process could run short before the next regular settlement."""
