@@ -10,12 +10,11 @@ from msgspec import inspect
 
 import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
-from maxwell.daemon.storage.redo_log import RedoRecord
 
 FINGERPRINTS = {
     2: "3d87447f013de642",
     3: "eac2f1cf242c8fa8",
-    4: "7a9a547d00999375",
+    4: "c9c831a6ab405036",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 
@@ -75,7 +74,7 @@ def fingerprint(kinds):
 
 
 def test_schema_changes_only_with_its_version():
-    kinds = tables() | {"node.redo": RedoRecord}
+    kinds = tables()
     assert {"balances", "processes", "progress", "usage", "outbox", "reward_jobs"} <= kinds.keys()
     assert max(FINGERPRINTS) == DATABASE_VERSION
     assert fingerprint(kinds) == FINGERPRINTS[DATABASE_VERSION], (

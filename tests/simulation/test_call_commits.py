@@ -1,14 +1,19 @@
 """A paid call waits for a commit, which it shares with other calls, and needs no second one."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
 from maxwell.api.call_log import CallLogDecoder
 from maxwell.client import requests
+from maxwell.daemon import startup
 from maxwell.daemon.storage import redo_log
+from maxwell.daemon.storage.backups import back_up, restore
+from maxwell.daemon.storage.database import Store
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
+from simulation.machine.disk import Crash
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
@@ -21,6 +26,16 @@ LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}
 
 def commits(node):
     return node.daemon.dispatcher._persistent.store.stats.commits
+
+
+def crash_once(monkeypatch, node, owner, name):
+    original = getattr(owner, name)
+
+    def crash(*_):
+        monkeypatch.setattr(owner, name, original)
+        raise Crash(node.crash_engine)
+
+    monkeypatch.setattr(owner, name, crash)
 
 
 async def billed_after_crash(world, node, job):
@@ -129,6 +144,8 @@ async def test_calls_between_commits_are_recovered_once(
     persistent = node.daemon.dispatcher._persistent
     assert persistent.redo.read()
     getattr(node, fault)()
+    crash_once(monkeypatch, node, redo_log.RedoLog, "restart")  # Before the replay is committed.
+    crash_once(monkeypatch, node, startup, "recover")  # After that.
     await node.start()
     expected = 25 * CALL.price.cost_microusd + CALL.bound.cost_microusd
     assert await billed_after_crash(world, node, job) == expected
@@ -139,3 +156,30 @@ async def test_calls_between_commits_are_recovered_once(
     segments = persistent.store.path.parent.glob("records/*/events*")
     assert sum(path.read_text().count('"model_call"') for path in segments) == 51
     await node.start()
+
+
+@pytest.mark.parametrize("source", ["running", "crashed", "replaced"])
+@simulated
+async def test_backup_has_exactly_the_calls_that_preceded_it(world, source):
+    (node,) = await world.cluster("a", is_member=False)
+    script = Script((Sleep(1.2), *[CALL] * 5, CALL._replace(duration_s=60)))
+    job = await world.submit(node, "j", script, **LIMITED)
+    await asyncio.sleep(1.1)
+    back_up(node.state, world.root / "earlier")
+    (entry,) = node.daemon.engine.processes
+    await world.until(lambda: total(entry.worst_case).calls == 6, interval_s=0.001)
+    assert node.daemon.dispatcher._persistent.redo.read()
+    back_up(node.state, world.root / "running")
+    node.lose_power()  # Like a restore, this discards the meters of CPU time.
+    back_up(node.state, world.root / "crashed")
+    restore(node.state, world.root / "earlier")
+    with closing(Store(node.state / "node.db")) as store:
+        assert not redo_log.RedoLog(store).read()
+    (node.state / "node.db.replaced").rename(world.root / "replaced")
+    (node.state / "node.redo").unlink()
+    restore(node.state, world.root / source)
+    expected = 5 * CALL.price.cost_microusd + CALL.bound.cost_microusd
+    await node.start()
+    assert not node.daemon.dispatcher._persistent.redo.read()
+    assert await billed_after_crash(world, node, job) == expected
+    assert node.ledger.daily_limits.spent_microusd("default") == expected

@@ -18,6 +18,7 @@ import msgspec
 from maxwell.api.state_dir import DATABASE_FILE, FENCE_FILE, StateDirectory
 from maxwell.daemon.rpc.ledger_messages import OWN, Holding
 from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.redo_log import RedoLog, read_redo_file
 from maxwell.daemon.storage.restore_key_lookup import check_key
 from maxwell.daemon.storage.state import BootRecord
 from maxwell.errors import ConfigError, NodeError
@@ -180,7 +181,7 @@ def restore(
             moved = _move_foreign_records(state, key.public)
             if _public_key(temp_path) != key.public or not state.records.exists():
                 _restart_audit_trail(temp_path)
-            _checkpoint_wal(state.database)
+            _absorb_logs(state.database)
             if source is not None and state.database.exists():
                 state.database.replace(state.path / REPLACED_DATABASE_FILE)
             temp_path.replace(state.database)
@@ -194,8 +195,11 @@ def _temporary_copy(database: Path, parent: Path) -> Generator[Path]:
     """Copies a database into a private directory, which also hides SQLite's journal files."""
     with tempfile.TemporaryDirectory(prefix=".maxwell-", dir=parent) as directory:
         temp_path = Path(directory, DATABASE_FILE)
+        redo = read_redo_file(database)  # First, because a commit lets the node overwrite it.
         with closing(Store(database, is_read=True)) as store:
             store.copy(temp_path)
+        with closing(Store(temp_path, keeps_version=True)) as copy:
+            RedoLog.embed(copy, redo)
         yield temp_path
 
 
@@ -261,11 +265,11 @@ def _pass_fence(database: Path, fence: DatabaseVersion) -> tuple[str, str]:
     return _format_time(last.written_s), _format_time(written_s)
 
 
-def _checkpoint_wal(database: Path) -> None:
-    """Checkpoints the write-ahead log into the database file and removes the log."""
+def _absorb_logs(database: Path) -> None:
+    """Copies the redo and write-ahead logs into the database file, and removes the latter."""
     if database.exists():
-        with suppress(NodeError):
-            Store(database, keeps_version=True).close()
+        with suppress(NodeError), closing(Store(database, keeps_version=True)) as store:
+            RedoLog.embed(store, read_redo_file(database))
     for end in ("wal", "shm"):
         database.with_name(f"{database.name}-{end}").unlink(missing_ok=True)
 

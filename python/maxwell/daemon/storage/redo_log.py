@@ -3,6 +3,8 @@
 A record takes one synchronous write to a preallocated file, where a commit rewrites a job's row and
 the audit log's open batch. The next commit includes all that the records say. It also stores a new
 generation, which makes them obsolete, so the file is then reused from its start.
+
+A database that leaves the state directory, such as a backup, takes its records along in a table.
 """
 
 from __future__ import annotations
@@ -24,12 +26,15 @@ from maxwell.records.model_bill import CallStep, ModelBill
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from maxwell.daemon.storage.database import Store
 
 FILE_BYTES: Final = 1 << 20
 """Holds about 500 calls. When it is full, the next call commits the database."""
 _HEADER: Final = struct.Struct(">QII")
 """A record's generation, length and CRC-32."""
+_GENERATION_TABLE: Final = "redo_generation"
 
 
 class RedoRecord(msgspec.Struct, frozen=True, array_like=True):
@@ -48,29 +53,29 @@ class RedoLog:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._path = store.path.with_name(REDO_FILE)
-        self._generations = store.table("redo_generation", int)
+        self._generations = store.table(_GENERATION_TABLE, int)
+        self._embedded = store.table("redo_records", list[RedoRecord])
         self._generation = self._generations.get(0) or 0
         self._encoder = msgspec.json.Encoder()
         self._descriptor: int | None = None
         self.used_bytes = 0
 
     def read(self) -> list[RedoRecord]:
-        """Returns the records that the database lacks. A torn record was never acted on.
+        """Returns the records that are yet to be replayed; raises like `read_redo_file`."""
+        return self._decode(read_redo_file(self._store.path))
 
-        Raises:
-            NodeError: MX2008 if the file is unreadable.
-        """
-        try:
-            data = self._path.read_bytes()
-        except FileNotFoundError:
-            return []
-        except OSError as error:
-            raise NodeError(
-                f"failed to read {self._path}: {error.strerror}",
-                code="MX2008",
-                hint="check the disk and the file's permissions",
-            ) from error
-        records, offset = list[RedoRecord](), 0
+    @classmethod
+    def embed(cls, store: Store, data: bytes) -> None:
+        """Commits the records in a file's `data` to a database, which then ignores any file."""
+        if store.has_table(_GENERATION_TABLE):
+            log = cls(store)
+            log._embedded[0] = log._decode(data)
+            del log._generations[0]
+            store.commit()
+
+    def _decode(self, data: bytes) -> list[RedoRecord]:
+        """Stops at a torn record, which was never acted on."""
+        records, offset = self._embedded.get(0) or [], 0
         while (start := offset + _HEADER.size) <= len(data):
             generation, length, checksum = _HEADER.unpack_from(data, offset)
             body, offset = data[start : start + length], start + length
@@ -98,6 +103,7 @@ class RedoLog:
         # A plain counter would repeat after a backup has been restored.
         self._generation = max(self._generation + 1, self._store.clock.wall_ns())
         self._generations[0], self.used_bytes = self._generation, 0
+        del self._embedded[0]
 
     def close(self) -> None:
         """Closes the file, and deletes it if all of its records are obsolete."""
@@ -116,3 +122,22 @@ class RedoLog:
             os.fsync(file.fileno())
         sync_path(self._path.parent)
         return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
+
+
+def read_redo_file(database: Path) -> bytes:
+    """Returns the content of the redo log next to a database; empty if there is none.
+
+    Raises:
+        NodeError: MX2008 if the file is unreadable.
+    """
+    path = database.with_name(REDO_FILE)
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return b""
+    except OSError as error:
+        raise NodeError(
+            f"failed to read {path}: {error.strerror}",
+            code="MX2008",
+            hint="check the disk and the file's permissions",
+        ) from error
