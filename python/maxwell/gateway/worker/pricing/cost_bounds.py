@@ -137,8 +137,6 @@ class CostBound:
 
     def affordable(self, funds: Amount) -> int:
         """Returns the highest output token limit that `funds` cover, but at least `shortest`."""
-        if funds == self.amount(self.longest):
-            return self.longest
 
         def exceeds(tokens: int) -> bool:
             needed = self.amount(tokens)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import select
 import selectors
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -13,22 +12,17 @@ if TYPE_CHECKING:
 WINDOW_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.000_2
 """A loop that has work polls no more often. Most iterations are short."""
-_EVENTS_MAX: Final = 1_024
 
 
 class LoadMeter(selectors.EpollSelector):
     """An event loop's selector. Waiting for a core counts as work, because it delays calls too.
 
-    It has no timer, so an idle worker reports nothing. It runs the callbacks of ready sockets
-    itself, so that the tasks which they wake need no further iteration of the loop.
+    It has no timer, so an idle worker reports nothing.
 
     Attributes:
         on_window: gets the percentage of each window, which lasts at least `WINDOW_S`.
         idle_count: how often the loop has had nothing left to run.
     """
-
-    _selector: select.epoll
-    _fd_to_key: dict[int, selectors.SelectorKey]
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,18 +40,6 @@ class LoadMeter(selectors.EpollSelector):
             self.on_window(round(100 * self._busy_s / window_s))
             self._opened_at, self._busy_s = now, 0.0
         self.idle_count += timeout != 0
-        keys = self._fd_to_key
-        events = self._selector.poll(timeout, min(len(keys), _EVENTS_MAX))
+        ready = super().select(timeout)
         self._woken_at = self._polled_at = now if timeout == 0 else time.monotonic()
-        # A callback may close a descriptor and reuse its number, so all are looked up first.
-        handles: list[Any] = []
-        for descriptor, mask in events:
-            reader, writer = keys[descriptor].data if descriptor in keys else (None, None)
-            if reader is not None and mask & ~select.EPOLLOUT:
-                handles.append(reader)
-            if writer is not None and mask & ~select.EPOLLIN:
-                handles.append(writer)
-        for handle in handles:
-            if not handle.cancelled():
-                handle._run()
-        return []
+        return ready
