@@ -3,10 +3,12 @@
 import asyncio
 import random
 import socket
+import sys
 from contextlib import asynccontextmanager, closing
 
 import pytest
 
+from maxwell.gateway.worker.serving.client_connection import READ_BYTES
 from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.connections import ConnectionGroup, DescriptorPool
 from maxwell.gateway.worker.serving.request_parser import RequestParser
@@ -24,7 +26,6 @@ LARGE = b"Content-Length: 3000000\r\n\r\n" + bytes(3_000_000)
 async def echo(request):
     if request.path == "/refused":
         return ClientResponse(401)
-    assert request.path != "/bug"
     body = b""
     while piece := await request.writer.read(request):
         body += piece
@@ -42,11 +43,11 @@ async def connected(handler):
                 yield reader, writer
 
 
-def exchange(data):
+def exchange(data, handler=echo):
     """Returns the status and the body of each response, until the server closes."""
 
     async def main():
-        async with connected(echo) as (reader, writer):
+        async with connected(handler) as (reader, writer):
             writer.write(data)
             await writer.drain()
             return await reader.read()
@@ -72,8 +73,16 @@ def test_client_can_finish_sending_a_refused_body():
     assert exchange(b"POST /refused HTTP/1.1\r\n" + LARGE) == [(401, b"")]
 
 
-def test_failing_handler_gives_a_server_error():
-    assert exchange(b"GET /bug HTTP/1.1\r\n\r\n") == [(500, b"")]
+@pytest.mark.parametrize("kind", [KeyError, TimeoutError, BrokenPipeError])
+def test_failing_handler_gives_a_server_error_and_is_logged_at_once(kind, caplog):
+    tasks = []  # An exception's frames can keep its task until the next full collection.
+
+    async def fail(request):
+        tasks.append(asyncio.current_task())
+        raise kind
+
+    assert exchange(LAST, fail) == [(500, b"")]
+    assert kind.__name__ in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -115,3 +124,21 @@ def test_any_split_gives_the_same_requests_and_damage_raises_nothing():
         assert parse(bytes(data)) == [("/a:b", [("k", "v w")], b"abc", True, False)] * 3
         data[rng.randrange(len(data))] = rng.randrange(256)
         parse(bytes(data))
+
+
+def test_tiny_chunks_take_about_the_memory_that_is_counted():
+    with closing(RequestParser(None)) as parser:
+        parser.feed(POST + b"Transfer-Encoding: chunked\r\n\r\n" + b"2\r\nab\r\n" * 5_000)
+    pieces = parser.requests[0].unread
+    assert b"".join(pieces) == b"ab" * 5_000
+    assert sum(map(sys.getsizeof, [pieces, *pieces])) < 2 * parser.unread_bytes
+
+
+def test_body_that_waits_for_its_handler_is_bounded():
+    async def measure(request):
+        while request.transport.is_reading():  # noqa: ASYNC110 - a pause has no event
+            await asyncio.sleep(0)
+        return ClientResponse(200, b"%d" % sum(map(len, request.unread)))
+
+    [(_, size)] = exchange(POST + LARGE, measure)
+    assert int(size) <= READ_BYTES

@@ -20,7 +20,7 @@ with startup_imports():
 def main() -> None:
     """Runs the gateway server on inherited sockets."""
     raise_descriptor_limit()
-    # Freeing this raises glibc's mmap threshold, so that reads do not map and unmap their buffers.
+    # Freeing this raises glibc's mmap threshold, so that each long body is not mapped anew.
     bytes(2 * READ_BYTES)
     control, listener = (socket.socket(fileno=int(number)) for number in sys.argv[1:])
     run(control, listener)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
-from maxwell.gateway.worker.serving.job_limits import release_request
+from maxwell.gateway.worker.serving.job_limits import is_disconnected, release_request
 from maxwell.gateway.worker.serving.request_parser import Request, RequestParser
 
 if TYPE_CHECKING:
@@ -19,14 +20,16 @@ if TYPE_CHECKING:
 Handler: TypeAlias = "Callable[[Request], Awaitable[ClientResponse]]"
 
 READ_BYTES: Final = 1 << 19
-"""One read takes a history of 100,000 tokens. Reading pauses while more waits for its handler."""
+"""One read takes a history of 100,000 tokens. Reading pauses while this much is unread."""
+_READ_BUFFER: Final = memoryview(mmap.mmap(-1, READ_BYTES, mmap.MAP_PRIVATE))
+"""All connections share it, because each read is copied at once."""
 _HANDOVER_BYTES_MAX: Final = 1 << 20
 _LINGER_S: Final = 10.0
 """How long the rest of a refused body is read. Many clients see no response until it is sent."""
 _ERROR: Final = b"HTTP/1.1 %b\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 
-class Connection(asyncio.Protocol):
+class Connection(asyncio.BufferedProtocol):
     """A client's connection, which counts against the limit of one group.
 
     Args:
@@ -59,7 +62,6 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
-        vars(transport)["max_size"] = READ_BYTES
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -67,7 +69,7 @@ class Connection(asyncio.Protocol):
             self.abort()
         elif received := self._unrouted:
             self._unrouted = b""
-            self.data_received(received)
+            self._receive(received)
         elif not self.group.is_anonymous:
             self.group.pool.idle[self] = None
 
@@ -88,13 +90,19 @@ class Connection(asyncio.Protocol):
         self.is_writable = True
         self._wake()
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return _READ_BUFFER[: max(1, READ_BYTES - self._parser.unread_bytes)]
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._receive(bytes(_READ_BUFFER[:nbytes]))
+
+    def _receive(self, data: bytes) -> None:
         self.group.pool.idle.pop(self, None)
         if self._unrouted is not None:
             fits = len(self._unrouted) + len(data) <= _HANDOVER_BYTES_MAX
             self._unrouted = self._unrouted + data if fits else None
         self._parser.feed(data)
-        if self._parser.unread_bytes > READ_BYTES and self.transport is not None:
+        if self._parser.unread_bytes >= READ_BYTES and self.transport is not None:
             self.transport.pause_reading()
         if self.task is None:
             self._start_next()
@@ -112,9 +120,8 @@ class Connection(asyncio.Protocol):
         if self.transport is None or not (request.unread or request.is_complete):
             raise ConnectionResetError
         data, request.unread = b"".join(request.unread), []
-        is_paused = self._parser.unread_bytes > READ_BYTES
         self._parser.unread_bytes -= len(data)
-        if is_paused and self._parser.unread_bytes <= READ_BYTES:
+        if self._parser.unread_bytes < READ_BYTES:
             self.transport.resume_reading()
         return data
 
@@ -163,7 +170,7 @@ class Connection(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return
         if parser.requests:
-            self.task = asyncio.Task(self._serve(parser.requests[0]), loop=self.loop, name="")
+            self.task = self.loop.create_task(self._serve(parser.requests[0]))
         elif parser.is_closed:
             self._close(b"400 Bad Request")
         elif parser.is_between_requests:
@@ -177,22 +184,34 @@ class Connection(asyncio.Protocol):
             await response.finish(request)
             release_request()
             if request.unread or not request.is_complete:
-                async with asyncio.timeout(_LINGER_S):
-                    while await self.read(request):
-                        pass
+                await self._discard_body(request)
             if not response.keeps_alive:
                 self._close()
-        except (ConnectionError, TimeoutError):
-            self._close(b"400 Bad Request" if self._parser.is_closed else b"")
-        except BaseException as error:  # The loop logs it, unless the task was cancelled.
-            self._close(b"500 Internal Server Error" if isinstance(error, Exception) else b"")
+        except asyncio.CancelledError:
+            self._close()
             raise
+        except Exception as error:
+            self._fail(request, error)
         finally:
             release_request()
             self.task, self.is_answering = None, False
         if self._parser.requests:
             self._parser.requests.popleft()
             self._start_next()
+
+    async def _discard_body(self, request: Request) -> None:
+        with suppress(TimeoutError):  # The response to an incomplete request closes the connection.
+            async with asyncio.timeout(_LINGER_S):
+                while await self.read(request):
+                    pass
+
+    def _fail(self, request: Request, error: Exception) -> None:
+        has_client_failed = self._parser.is_closed or is_disconnected(request)
+        if has_client_failed and isinstance(error, ConnectionError):
+            self._close(b"400 Bad Request")
+        else:
+            self._close(b"500 Internal Server Error")
+            self.loop.call_exception_handler({"message": "a request failed", "exception": error})
 
     def _close(self, status: bytes = b"") -> None:
         if self.transport is not None and not self.transport.is_closing():

@@ -19,6 +19,8 @@ _VERSIONS: Final = {"1.0": (1, 0), "1.1": HTTP_1_1}
 _FIELD_BYTES_MAX: Final = 8_190
 _HEADERS_MAX: Final = 128
 _HEAD_BYTES_MAX: Final = 1 << 17
+_PIECE_BYTES_MIN: Final = 1 << 10
+"""Smaller pieces of a body are joined, because their overhead is not in `unread_bytes`."""
 _PIPELINED_MAX: Final = 32
 """A connection that has more requests waiting is closed after these."""
 
@@ -131,7 +133,11 @@ class RequestParser:
 
     def on_body(self, piece: bytes) -> None:
         assert self._receiving is not None
-        self._receiving.unread.append(piece)
+        unread = self._receiving.unread
+        if unread and len(unread[-1]) < _PIECE_BYTES_MIN:
+            unread[-1] += piece
+        else:
+            unread.append(piece)
         self.unread_bytes += len(piece)
         self._head_bytes = 0
 
