@@ -22,9 +22,7 @@ class TlsSession:
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        wrapper = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
-        # The wrapper's methods only add a Python frame to those of this object.
-        self._tls: ssl.SSLObject = getattr(wrapper, "_sslobj", wrapper)
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         self.reader: Final = TlsReader(self._incoming, self._tls.read)
 
     @property
