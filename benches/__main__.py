@@ -30,6 +30,7 @@ BENCHES: Final = (
     "node",
     "agents",
     "active_agents",
+    "call_cost",
     "rate_limits",
     "evaluation",
     "escalation",
@@ -74,6 +75,7 @@ separate tables.
 
 BY_NAME_ONLY: Final = {
     "active_agents",
+    "call_cost",
     "call_replay",
     "cluster_scale",
     "cluster_simulation",

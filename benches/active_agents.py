@@ -148,7 +148,7 @@ def report_costs(api: str, ours: dict[str, float], peer: dict[str, float]) -> No
     """Prints the results of one format."""
     allowed_ms = peer.get("delay", 0) + EXTRA_DELAY_MS_MAX
     for name, unit, what, times in (
-        ("cpu", "ms", "CPU time per streamed call", 2),
+        ("cpu", "ms", "CPU time per streamed call", 1.5),
         ("delay", "ms", "delay of a chunk, p99", round(allowed_ms / (peer.get("delay") or 1), 2)),
         ("memory", "KiB", "memory per open stream", 2),
         ("large_cpu", "ms", "CPU time per call with 100,000 tokens", 6),

@@ -97,6 +97,23 @@ def _listens(port: int) -> bool:
         return client.connect_ex(("127.0.0.1", port)) == 0
 
 
+@contextmanager
+def _running_node(checkout: Path, state: Path) -> Generator[int]:
+    """Runs the node of a built checkout, and yields its process ID."""
+    program = checkout.resolve() / ".venv/bin/maxwell"
+    words = [program, "up", "--state", state, "--no-page"]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            status = [program, "ps", "--node", state]
+            _wait_for(
+                lambda: not subprocess.run(status, capture_output=True, check=False).returncode,
+                "the node",
+            )
+            yield process.pid
+        finally:
+            process.terminate()
+
+
 class Rig:
     """The mock provider, whose certificate the node trusts."""
 
@@ -138,7 +155,7 @@ class Rig:
                 process.terminate()
 
     @contextmanager
-    def node(self, count: int) -> Generator[Target]:
+    def node(self, count: int, checkout: Path = REPOSITORY) -> Generator[Target]:
         """Starts a default node with a sleeping job for each agent, and checks its bill."""
         self._count += 1
         keys = self._directory / f"keys-{self._count}"
@@ -148,9 +165,8 @@ class Rig:
         env |= {"OPENAI_API_KEY": "fake", "ANTHROPIC_API_KEY": "fake"}
         env["MAXWELL_GATEWAY_CANCEL"] = "openai,anthropic"  # As for their own hosts.
         script = 'echo $$ $OPENAI_BASE_URL $OPENAI_API_KEY > "$0"; exec sleep 3600'
-        others = set(_tree(os.getpid()))
-        with maxwell.local_node() as node:
-            (pid, *_) = (pid for pid in _tree(os.getpid()) if pid not in others)
+        state = self._directory / f"state-{self._count}"
+        with _running_node(checkout, state) as pid, maxwell.connect_sync(state) as node:
             for number in range(count):
                 command = ["sh", "-c", script, str(keys / str(number))]
                 node.submit(command, env=env, spend_max="1000 USD")

@@ -28,7 +28,7 @@ VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["active_agents", "agents", "batch", "call_replay"]
+    names = ["active_agents", "agents", "batch", "call_cost", "call_replay"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
     names += ["cluster_simulation", "heat_cost", "heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]

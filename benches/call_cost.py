@@ -1,0 +1,84 @@
+"""Measures the CPU time that an unstreamed model call costs a default node, beside 0.3.0.
+
+One job with a dollar limit calls a TLS mock provider, one call at a time. The two nodes take turns,
+and each figure is the median of their rounds. CPU time is that of all of a node's processes. The
+run fails unless both bills are exact.
+
+`python benches/call_cost.py [--baseline CHECKOUT] [--smoke]`
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import tempfile
+from contextlib import ExitStack
+from itertools import product
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+from active_agents import FORMATS
+from harness import REPOSITORY, emit, emit_machine
+from harness.agent_calls import CHUNKS, LARGE, SMALL
+from harness.proxy_targets import Rig
+
+if TYPE_CHECKING:
+    from harness.proxy_targets import Target
+
+TIMES_BASELINE: Final = 0.6
+ROUNDS: Final = 7
+SIZES: Final = {
+    "small": ("a small call", SMALL, 20, 200),
+    "large": ("a call with 100,000 tokens", LARGE, CHUNKS, 48),
+}
+"""Each size's description, steps of history, output tokens and calls per round."""
+
+
+async def cpu_ms_per_call(target: Target, api: str, steps: int, tokens: int, count: int) -> float:
+    """Makes one round of calls."""
+    before_ms = target.cpu_ms()
+    for _ in range(count):
+        target.owed_microusd += (await target.agents[0].call(api, steps, tokens)).cost_microusd
+    await asyncio.sleep(0.2)  # The node logs the last calls at the end of an epoch.
+    return (target.cpu_ms() - before_ms) / count
+
+
+async def measure(targets: list[Target], *, is_smoke: bool) -> None:
+    """Prints the results of this checkout, which is the first target."""
+    for api, (size, (what, steps, tokens, count)) in product(FORMATS, SIZES.items()):
+        call = api, steps, tokens, 1 if is_smoke else count
+        rounds = [
+            [await cpu_ms_per_call(target, *call) for target in targets]
+            for _ in range(1 if is_smoke else ROUNDS)
+        ]
+        ours, *peers = (median(column) for column in zip(*rounds, strict=True))
+        emit(
+            f"call_cost.{api}.{size}",
+            ours,
+            "ms",
+            what=f"{FORMATS[api]} format: CPU time of {what}",
+            times_peer=TIMES_BASELINE if peers else None,
+            peer="0.3.0" if peers else None,
+            peer_value=peers[0] if peers else None,
+        )
+    for target in targets:
+        target.agents[0].close()
+
+
+def main() -> None:
+    """Starts a node of each checkout."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--baseline", type=Path, help="a built checkout of 0.3.0 (8f54533)")
+    parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
+    options = parser.parse_args()
+    emit_machine()
+    with tempfile.TemporaryDirectory(prefix="bench") as directory, ExitStack() as stack:
+        rig = Rig(stack, Path(directory))
+        checkouts = filter(None, (REPOSITORY, options.baseline))
+        targets = [stack.enter_context(rig.node(1, checkout)) for checkout in checkouts]
+        asyncio.run(measure(targets, is_smoke=options.smoke))
+
+
+if __name__ == "__main__":
+    main()
