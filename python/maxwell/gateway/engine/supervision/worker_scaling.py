@@ -15,8 +15,11 @@ WORKERS_MAX: Final = 16
 BUSY_PERCENT: Final = 70
 """From about this load, requests queue and chunks are merged."""
 _BUSY_REPORTS: Final = 3
-JOBS_PER_WORKER: Final = 128
-"""More jobs get another worker in advance, because a batch is placed before it causes load."""
+JOBS_PER_WORKER: Final = 256
+"""More jobs get another worker in advance, because a batch is placed before it causes load.
+
+This many streaming agents use about half of a core. Fewer would share their wake-ups less well.
+"""
 _SPARE_PERCENT: Final = 30
 """A worker without jobs is stopped if the others would be at most this busy without it."""
 _SPARE_S: Final = 60.0
