@@ -20,7 +20,7 @@ from support.provider import serving
 CENT = 10_000
 
 
-def simulate(steps, total, *, spend_max=None, free_exit="succeeded"):
+def simulate(steps, total, *, spend_max=None, free_exit="succeeded", starts_per_round=sys.maxsize):
     """Runs tasks that pay a cent per step, with no other bound on how many run at once.
 
     Returns the share of the total that finished tasks spent, and the active jobs in each round.
@@ -29,10 +29,12 @@ def simulate(steps, total, *, spend_max=None, free_exit="succeeded"):
         total_spend_max_microusd=total,
         spend_max_microusd=spend_max or total,
         count=len(steps),
+        parallel=len(steps),
     )
     cursor, left, spent, useful, rounds = BatchCursor(), [0, *steps], 0, 0, []
     while True:
-        while cursor.last_index < len(steps) and total_has_room(
+        last_index = min(len(steps), cursor.last_index + starts_per_round)
+        while cursor.last_index < last_index and total_has_room(
             config, cursor, spent, oldest=min(cursor.active, default=0)
         ):
             cursor.last_index += 1
@@ -67,12 +69,23 @@ def test_small_total_finishes_the_tasks_that_it_covers(covered):
 
 
 @pytest.mark.parametrize("active", [150, 9_999])
-def test_first_calls_of_a_wide_batch_do_not_stop_its_starts(active):
-    total = 200 * CENT * (active + 1)
-    config = SimpleNamespace(total_spend_max_microusd=total, spend_max_microusd=total, count=10_000)
+@pytest.mark.parametrize(("cents", "spend_max"), [(500, None), (200, 200 * CENT)])
+def test_first_calls_of_a_wide_batch_do_not_stop_its_starts(active, cents, spend_max):
+    total = cents * CENT * (active + 1)
+    config = SimpleNamespace(
+        total_spend_max_microusd=total,
+        spend_max_microusd=spend_max or total,
+        count=10_000,
+        parallel=active + 1,
+    )
     cursor = BatchCursor(last_index=active, active=set(range(1, active + 1)))
     assert total_has_room(config, cursor, active * CENT, oldest=1)
-    assert not total_has_room(config, cursor, active * 3 * CENT, oldest=1)
+    assert not total_has_room(config, cursor, total * 3 // 200, oldest=1)
+
+
+@pytest.mark.parametrize("cents", [200, 300])
+def test_wide_batch_of_costly_tasks_starts_only_what_half_a_total_finishes(cents):
+    assert simulate([cents] * 400, 200 * cents * CENT, starts_per_round=100)[0] >= 0.95
 
 
 def test_sufficient_total_starts_the_rest_after_the_first_tasks():

@@ -54,9 +54,9 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
 
 POLL_INTERVAL_S: Final = 0.5
+"""Interval between checks for killed batches and lost nodes, and between retries."""
 QUIET_SYNC_S: Final = 2.0
 """Replaces that interval for syncs with the engine, while no batch has a job to start."""
-"""Interval between checks for killed batches and lost nodes, and between retries."""
 KILL_RETRY_MS: Final = 6_000
 """Interval between kill requests, which is longer than a command's grace period."""
 KILL_TIMEOUT_S: Final = 20.0

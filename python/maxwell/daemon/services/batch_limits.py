@@ -26,10 +26,11 @@ ASSUMED_COST_MICROUSD: Final = 1_000_000
 RUNNING_FACTOR: Final = 3
 """The mean costs kept for a running task. Long tasks accumulate among those that are running."""
 _RUNNING_PER_SAMPLE: Final = 32
-"""Running tasks count as at least one sample for every this many.
+"""Under an ample total, running tasks count as at least one sample for every this many.
 
 Otherwise, the first to end would be expected to cost what thousands have spent together.
 """
+_AMPLE_COST_MICROUSD: Final = 5 * ASSUMED_COST_MICROUSD
 _FIRST_JOBS_MIN: Final = 2
 _JOBS_PER_SAMPLE: Final = 10
 """Bounds the jobs that start on the strength of one task, in case the list begins cheaply."""
@@ -40,13 +41,13 @@ _OVERSIZED_TASKS_MAX: Final = 3
 """How many tasks in a row may exceed a total of which most is left, before the batch ends."""
 
 
-def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int) -> int:
+def expected_cost_microusd(cursor: BatchCursor, spent_microusd: int, samples_min: int = 0) -> int:
     """Estimates what a task costs, and so what a running one may still need.
 
     The first tasks to end are the cheap ones, so what the others have spent counts as well.
     Unconfirmed costs do not, because they are whole reservations.
     """
-    samples = max(1, cursor.paying_tasks, len(cursor.active) // _RUNNING_PER_SAMPLE)
+    samples = max(1, cursor.paying_tasks, samples_min)
     return max(0, spent_microusd - total(cursor.models).unconfirmed_microusd) // samples
 
 
@@ -65,10 +66,19 @@ def total_has_room(
     if (limit := config.total_spend_max_microusd) is None:
         return True
     left, active = limit - spent_microusd - withheld_microusd, len(cursor.active)
-    needed = expected_cost_microusd(cursor, spent_microusd) * (1 + RUNNING_FACTOR * active)
+    is_ample = _is_ample(config, cursor, limit - withheld_microusd)
+    samples = active // _RUNNING_PER_SAMPLE if is_ample else 0
+    needed = expected_cost_microusd(cursor, spent_microusd, samples) * (1 + RUNNING_FACTOR * active)
     if needed <= left and left > 0 and active < _trusted_jobs(config, cursor, left):
         return True
     return _covers_the_rest(config, cursor, spent_microusd, left, oldest)
+
+
+def _is_ample(config: ProcessConfig, cursor: BatchCursor, limit_microusd: int) -> bool:
+    """Returns whether all the tasks that may run at once could finish, even if they are costly."""
+    tasks = len(cursor.active) + cursor.unstarted(config.count)
+    left = limit_microusd - total(cursor.models).cost_microusd
+    return min(tasks, config.parallel or tasks) <= first_jobs(config, left, _AMPLE_COST_MICROUSD)
 
 
 def _covers_the_rest(
