@@ -69,6 +69,23 @@ def test_large_bodies_pass_in_both_directions():
     assert exchange(POST + LARGE + LAST) == [(200, bytes(3_000_000)), (200, b"")]
 
 
+@pytest.mark.parametrize("offer", [b"", UPGRADE])
+def test_client_that_waits_for_permission_is_asked_for_its_body(offer):
+    async def main():
+        async with connected(echo) as (reader, writer):
+            writer.write(POST + offer + b"Expect: 100-Continue\r\n" + SIZED.removesuffix(b"abc"))
+            assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
+            writer.write(b"abc")
+            assert (await reader.readuntil(b"abc")).startswith(b"HTTP/1.1 200")
+
+    asyncio.run(main())
+
+
+def test_refused_request_is_not_asked_for_its_body():
+    head = b"POST /refused HTTP/1.1\r\nExpect: 100-continue\r\n"
+    assert exchange(head + LARGE) == [(401, b"")]
+
+
 def test_client_can_finish_sending_a_refused_body():
     assert exchange(b"POST /refused HTTP/1.1\r\n" + LARGE) == [(401, b"")]
 

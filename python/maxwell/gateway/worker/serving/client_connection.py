@@ -116,6 +116,9 @@ class Connection(asyncio.BufferedProtocol):
             ConnectionError: the client has gone, or the body's framing is invalid.
         """
         while not (request.unread or request.is_complete or self._parser.is_closed):
+            if request.expects_continue and not self.is_answering:
+                request.expects_continue = False
+                self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             await self._wait()
         if self.transport is None or not (request.unread or request.is_complete):
             raise ConnectionResetError

@@ -32,6 +32,7 @@ class Request:
         path: the path, without percent-encoding.
         unread: the pieces of the body that `Connection.read` has yet to return.
         is_complete: whether the whole body has arrived.
+        expects_continue: whether the client may be waiting for permission to send the body.
     """
 
     def __init__(
@@ -48,6 +49,8 @@ class Request:
         self.content_length: Final = int(headers.get("Content-Length", 0))
         self.unread: list[bytes] = []
         self.is_complete = False
+        expectation = headers.get("Expect", "").lower()
+        self.expects_continue = expectation == "100-continue" and self.version == HTTP_1_1
 
     @property
     def transport(self) -> asyncio.Transport | None:
