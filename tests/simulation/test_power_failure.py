@@ -12,9 +12,9 @@ async def finish_unreported(world):
     """Runs a job to its end, while the API process cannot save its results."""
     (node,) = await world.cluster("a")
     (world.root / "work/input").write_text("original")
-    job = await world.submit(node, "j", Script((Sleep(2), Write("out"))), kind="carried")
+    job = await world.submit(node, "j", Script((Sleep(3), Write("out"))), kind="carried")
     directory = (await world.running(job)).supervisor.cwd
-    await asyncio.sleep(1)
+    await asyncio.sleep(2)  # The job's start is published within 1.5 s.
     node.pause("api")
     await world.until((directory / "out").exists)
     await asyncio.sleep(1)
