@@ -9,6 +9,7 @@ from maxwell.client import requests
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import BatchJob
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
+from maxwell.cluster.jobs.reservation_client import ReservationClient
 from maxwell.config.batches import BATCH_COUNT_MAX
 from simulation.machine.processes import CURRENT
 from simulation.machine.programs import Script, Sleep
@@ -128,3 +129,18 @@ async def test_sleeping_job_does_not_keep_asking_a_small_account_for_more(world,
     await world.submit(a, "job", IDLE, kind="carried", account="lab", funds="1 J", top_up=True)
     await asyncio.sleep(10)
     assert 1 <= len(sent) <= 2
+
+
+@simulated
+async def test_running_jobs_rarely_ask_a_small_account_for_their_next_attempts(world, monkeypatch):
+    a, _ = await funded_cluster(world, "ab", cells=4)
+    await world.open_account(a, "lab", 45 * J)
+    await drain(a)
+    await world.submit(a, "wide", IDLE, account="lab", **WIDE)
+    await world.until(lambda: len(running(world)) == 4)
+    sent, reserve = [], ReservationClient._reserve
+    monkeypatch.setattr(
+        ReservationClient, "_reserve", lambda *all_: sent.append(1) or reserve(*all_)
+    )
+    await asyncio.sleep(20)
+    assert 2 <= len(sent) <= 4

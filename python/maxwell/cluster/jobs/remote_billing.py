@@ -39,6 +39,11 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 1.0
 WRITE_TIMEOUT_S: Final = 10.0
+SHORT_ACCOUNT_MS: Final = 10_000
+"""How long a batch's running jobs wait after their account could not fund their next attempts.
+
+Its income then goes to new jobs first, and the rest is reserved in one write of the ledger.
+"""
 AMPLE_FUNDS: Final = 10
 """A job starting on its home node keeps its share if the balance is this many times its funds."""
 
@@ -64,6 +69,7 @@ class RemoteBilling:
         """The conditions passed to `release_when`, by share."""
         self._long_running: set[str] = set()
         """The IDs of the jobs that were already running at the previous poll."""
+        self._short_until_ms: dict[str, int] = {}
         self._starting: set[str] = set()
         self._urgent: set[str] = set()
         """The names of the jobs that cannot wait for the next poll."""
@@ -252,6 +258,8 @@ class RemoteBilling:
         """Runs one pass of the billing loop."""
         homes, due = self.homes, self._due.take()
         self.shares.keep_only(homes)
+        now_ms = self._member.now_ms()
+        self._short_until_ms = {a: ms for a, ms in self._short_until_ms.items() if ms > now_ms}
         # A new job replaces the row of a finished job with the same name.
         gone = [job for job, row in due.items() if row is None and job in self._next_grants]
         unused = [self._next_grants.pop(job) for job in gone]
@@ -342,11 +350,18 @@ class RemoteBilling:
                 # An attempt that failed to start may have returned its reservation first.
                 await self.release(share)
             self._next_grants[row.id] = (row.home, row.grants[0])
-        elif self._needs_reservation(row):
+        elif self._needs_reservation(row) and not self._awaits_income(row):
             if not share or share in used or not await self.shares.is_open(share):
                 share = await self._reserve_or_end(row)
                 self._next_grants[row.id] = (row.home, share)
             reconciler.amend(row.name, row.id, self._add_grant(share, row.fence))
+
+    def _awaits_income(self, row: JobRow) -> bool:
+        """Returns whether a share can wait. A job needs one at once to leave its node."""
+        reconciler = self._member.reconciler
+        is_short = reconciler.account_of(row) in self._short_until_ms
+        is_staying = row.state == "running" and not self._is_evacuating(row.node)
+        return bool(row.batch) and is_short and is_staying
 
     async def _reserve_or_end(self, row: JobRow) -> str:
         """Reserves a share, and ends a job whose account can never pay for its restart."""
@@ -356,6 +371,8 @@ class RemoteBilling:
         try:
             return await reserve(account, row.funds)
         except MaxwellError as error:
+            if error.code == INSUFFICIENT_FUNDS:
+                self._short_until_ms.setdefault(account, self._member.now_ms() + SHORT_ACCOUNT_MS)
             is_restart = row.state == "waiting" and row.fence and row.vm_checkpoint is None
             is_short = is_restart and error.code == INSUFFICIENT_FUNDS
             if is_short and not await self._may_afford(account, row.funds):
@@ -402,7 +419,10 @@ class RemoteBilling:
         if row.vm is None or not row.vm.is_implicit:
             return row.is_movable
         # Reserving earlier would halve the number of VMs that an account can start.
-        node = self._member.reconciler.nodes.get(row.node)
+        return self._is_evacuating(row.node)
+
+    def _is_evacuating(self, name: str) -> bool:
+        node = self._member.reconciler.nodes.get(name)
         return node is not None and (node.state == "draining" or node.heat in TOO_HOT)
 
 
