@@ -16,7 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 SLOW = {"escalation", "cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers"}
-SLOW |= {"remote_agents"}
+SLOW |= {"evaluation", "node", "rate_limits", "remote_agents"}
 BENCHES_MARKED = [
     pytest.param(path, marks=pytest.mark.slow if path.stem in SLOW else pytest.mark.extended)
     for path in BENCHES

@@ -16,7 +16,7 @@ from e2b import BuildException, Sandbox, Template, TemplateException, wait_for_f
 from maxwell.vm.images.store import find_image
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 NAME = "My App"
 SETUP = """
 od -An -N8 -tx8 /dev/urandom > /first
@@ -178,7 +178,6 @@ def test_tenants_templates_are_private_and_end_with_the_grant(node, options, env
     await_true("the template is deleted", lambda: digest not in image_names(environ).values())
 
 
-@pytest.mark.slow
 def test_only_changed_or_forced_steps_run_again(box, app, options, environ, tmp_path):
     first = box.files.read("/first")
     assert build(app("touch /new"), "changed", options).count("(cached)") == 5
@@ -190,7 +189,6 @@ def test_only_changed_or_forced_steps_run_again(box, app, options, environ, tmp_
     assert not any(name.startswith("changed:") for name in image_names(environ))
 
 
-@pytest.mark.slow
 def test_failed_step_is_named_and_its_sandbox_is_killed(options):
     template = Template().from_base_image().set_envs({"A": "b"}).run_cmd("echo $A$A; exit 3")
     with refused(r"step 2 \(RUN .*exit status 3\nbb", BuildException):
@@ -199,7 +197,6 @@ def test_failed_step_is_named_and_its_sandbox_is_killed(options):
     assert not Template.exists("failed", **options)
 
 
-@pytest.mark.slow
 def test_snapshot_has_the_files_of_a_running_sandbox(box, options):
     box.commands.run("mv data moved; ln moved/a hard", **PATIENT)
     with refused("memory"):
@@ -214,7 +211,6 @@ def test_snapshot_has_the_files_of_a_running_sandbox(box, options):
     assert not Sandbox.delete_snapshot(snapshot.snapshot_id, **options)
 
 
-@pytest.mark.slow
 def test_build_fails_in_a_restart_and_tenants_need_permission(tmp_path, environ):
     with deploy("node", tmp_path, (*AMPLE_SUPPLY, *E2B), environ=environ) as nodes:
         template, options = (

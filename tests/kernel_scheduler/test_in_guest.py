@@ -1,7 +1,7 @@
 """Runs the `*_checks.py` modules in emulated guests that have sched_ext.
 
-Checks whose name contains `smoke` also run in CI. Those with `two_cpus` need the guest that has two
-CPUs. Pass `-s` to follow the progress inside the guest and to see the measured figures.
+The first test runs the checks whose name contains `smoke`. Those with `two_cpus` need the guest
+that has two CPUs. Pass `-s` to follow the progress inside the guest and to see its figures.
 """
 
 import pytest
@@ -30,7 +30,7 @@ def run_checks(tmp_path):
     return run
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.timeout(1_200)
 def test_vectors_race_billing_and_node(run_checks):
     modules = ["vector", "auction", "billing", "node"]
