@@ -186,9 +186,9 @@ def worker(percent, job_count):
 @pytest.mark.parametrize(
     ("loads", "expected"),
     [
-        ([(69, 127)], 0),
+        ([(69, 255)], 0),
         ([(70, 1)], "new"),
-        ([(100, 9), (0, 128)], "new"),
+        ([(100, 9), (0, 256)], "new"),
         ([(100, 1), (50, 9)], 1),
         ([(100, 9), (90, 8), (80, 9)], 1),
     ],
@@ -203,7 +203,7 @@ def test_no_worker_is_added_for_an_old_report_or_soon_after_a_failed_start():
     scaling = WorkerScaling(3)
     assert not scaling.needs_worker([worker(100, 9)], 4)
     scaling.on_failure(0)
-    assert [scaling.needs_worker([worker(0, 128)], now) for now in (9, 10)] == [False, True]
+    assert [scaling.needs_worker([worker(0, 256)], now) for now in (9, 10)] == [False, True]
 
 
 def test_quiet_job_and_small_request_overtake_a_backlog():
