@@ -127,6 +127,8 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         if page == GRANT_PAGE:
             provider = stack.enter_context(serving())
             environment |= provider.environ
+        if page == TUTORIAL:  # It uses the default node, whose socket needs a short path.
+            environment["XDG_STATE_HOME"] = stack.enter_context(tempfile.TemporaryDirectory())
         if page in OPTIONS:
             stack.enter_context(node(environment, *OPTIONS[page]))
         result = run_page(page, here, environment, {*without, TUTORIAL_SANDBOX})
