@@ -46,7 +46,7 @@ class Free(NamedTuple):
 
 
 class _Use(NamedTuple):
-    """What one process, or several, take from `Free`."""
+    """The cores and memory that one or more processes use."""
 
     busy_cores: int = 0
     held_cores: int = 0

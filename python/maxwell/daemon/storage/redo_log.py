@@ -38,7 +38,7 @@ _GENERATION_TABLE: Final = "redo_generation"
 
 
 class RedoRecord(msgspec.Struct, frozen=True, array_like=True):
-    """What model calls have changed since the previous record or commit."""
+    """The changes that model calls have made since the previous record or commit."""
 
     bills: dict[int, tuple[tuple[ModelBill, ...], list[CallStep]]]
     """The settled calls and the reservations of each process, by its number."""
