@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
 from nats.aio.client import Client
@@ -27,8 +28,9 @@ class _Context(JetStreamContext):
     async def subscribe_bind(self, *args: Any, **options: Any) -> Any:  # noqa: ANN401
         subscription: Any = await super().subscribe_bind(*args, **options)
         # With a callback, the client answers flow control on arrival, and the task has no work.
-        if subscription._sub._cb and (task := subscription._sub._jsi._fctask):
-            task.cancel()
+        with suppress(AttributeError):  # Without these private names, only the saving is lost.
+            if subscription._sub._cb and (task := subscription._sub._jsi._fctask):
+                task.cancel()
         return subscription
 
 
