@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import reduce
 from itertools import compress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import msgspec
 
@@ -318,13 +318,45 @@ _SUMMED: Final = tuple(
 )
 _summed: Final = attrgetter(*_SUMMED)
 _texts: Final = attrgetter(*_TEXTS)
-_sources: Final = attrgetter("energy_source", "cost_source")
-_incidents: Final = attrgetter(
-    "failed", "refused", "reason", "truncated", "is_discarded", "estimated", "delay_ns",
-    "delayed_by", "is_deferred", "premium_credits", "recomputed_tokens", "recomputed_microusd",
-    "error", "unrated_tokens",
-)  # fmt: skip
-"""The fields of a call that a bill counts, and that most calls leave empty."""
+
+
+def _incidents(call: CallRecord, cost: Amount, overrun: Amount) -> dict[str, Any]:
+    """Returns what a call adds to the fields of a `ModelBill` that most calls leave empty."""
+    fields: dict[str, Any] = {}
+    if call.refused:
+        fields["refused"] = int(not call.is_deferred)
+    elif call.is_deferred:
+        fields["retries"] = 1
+    elif call.failed:
+        fields["failed"] = 1
+    if not call.counted:
+        fields.update(reserve_charged=1, unconfirmed_uj=cost.energy_uj)
+        fields.update(unconfirmed_microusd=cost.cost_microusd)
+    if overrun != NOTHING:
+        fields.update(overrun_uj=overrun.energy_uj, overrun_microusd=overrun.cost_microusd)
+    if call.estimated and not call.failed:
+        fields.update(estimated=1, estimated_microusd=cost.cost_microusd)
+    if call.is_discarded:
+        fields.update(discarded=1, discarded_microusd=cost.cost_microusd)
+    if call.delay_ns:
+        fields.update(delayed=int(call.delay_ns > 0), delay_ns=call.delay_ns)
+    if call.error:
+        fields.update(error=call.error, last_error=call.error)
+    if call.reason:
+        fields["refusal"] = call.reason
+    if call.truncated:
+        fields["truncated"] = 1
+    if call.delayed_by:
+        fields["delayed_by"] = call.delayed_by
+    if call.premium_credits:
+        fields["premium_credits"] = call.premium_credits
+    if call.unrated_tokens:
+        fields["unrated_tokens"] = call.unrated_tokens
+    if call.recomputed_tokens:
+        fields["recomputed_tokens"] = call.recomputed_tokens
+    if call.recomputed_microusd:
+        fields["recomputed_microusd"] = call.recomputed_microusd
+    return fields
 
 
 class Bill:
@@ -342,74 +374,42 @@ class Bill:
     def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
         """Adds a call. `cost` is its full cost, and `overrun` is the part that exceeded a limit."""
         is_call = not (call.refused or call.is_deferred)
-        unconfirmed = NOTHING if call.counted else cost
-        is_cancelled = call.estimated and not call.failed
         for key, model in self._models.items():
             if model.last_error and is_call:
                 self._models[key] = msgspec.structs.replace(model, last_error="")
-        known = self._models.get(key := (call.provider, call.model))
-        is_ordinary = call.counted and overrun == NOTHING and not any(_incidents(call))
-        if is_ordinary and known is not None and _sources(known) == _sources(call):
-            self._models[key] = msgspec.structs.replace(
-                known,
-                calls=known.calls + 1,
-                input_tokens=known.input_tokens + call.input_tokens,
-                cached_tokens=known.cached_tokens + call.cached_tokens,
-                output_tokens=known.output_tokens + call.output_tokens,
-                energy_uj=known.energy_uj + cost.energy_uj,
-                cost_microusd=known.cost_microusd + cost.cost_microusd,
-                blocker="",
-            )
-            return
-        self._merge(
-            ModelBill(
-                provider=call.provider,
-                model=call.model,
-                calls=int(is_call),
-                failed=int(call.failed and is_call),
-                refused=int(call.refused and not call.is_deferred),
-                reserve_charged=int(not call.counted),
-                input_tokens=call.input_tokens,
-                cached_tokens=call.cached_tokens,
-                output_tokens=call.output_tokens,
-                unrated_tokens=call.unrated_tokens,
-                energy_uj=cost.energy_uj,
-                cost_microusd=cost.cost_microusd,
-                energy_source=call.energy_source,
-                cost_source=call.cost_source,
-                truncated=int(call.truncated),
-                unconfirmed_uj=unconfirmed.energy_uj,
-                unconfirmed_microusd=unconfirmed.cost_microusd,
-                overrun_uj=overrun.energy_uj,
-                overrun_microusd=overrun.cost_microusd,
-                refusal=call.reason,
-                delayed=int(call.delay_ns > 0),
-                delay_ns=call.delay_ns,
-                estimated=int(is_cancelled),
-                estimated_microusd=cost.cost_microusd if is_cancelled else 0,
-                delayed_by=call.delayed_by,
-                retries=int(call.is_deferred and not call.refused),
-                premium_credits=call.premium_credits,
-                recomputed_tokens=call.recomputed_tokens,
-                recomputed_microusd=call.recomputed_microusd,
-                error=call.error,
-                last_error=call.error,
-                discarded=int(call.is_discarded),
-                discarded_microusd=cost.cost_microusd if call.is_discarded else 0,
-            )
+        bill = self._models.get(key := (call.provider, call.model))
+        fields = _incidents(call, cost, overrun)
+        if not bill or bill.energy_source != call.energy_source:
+            fields["energy_source"] = call.energy_source
+        if not bill or bill.cost_source != call.cost_source:
+            fields["cost_source"] = call.cost_source
+        if fields or not bill:  # Merging costs several times as much as the rest.
+            key = self._merge(ModelBill(provider=call.provider, model=call.model, **fields))
+            bill = self._models[key]
+        self._models[key] = msgspec.structs.replace(
+            bill,
+            calls=bill.calls + is_call,
+            input_tokens=bill.input_tokens + call.input_tokens,
+            cached_tokens=bill.cached_tokens + call.cached_tokens,
+            output_tokens=bill.output_tokens + call.output_tokens,
+            energy_uj=bill.energy_uj + cost.energy_uj,
+            cost_microusd=bill.cost_microusd + cost.cost_microusd,
+            blocker="" if is_call else bill.blocker,
         )
 
     def add_interrupted(self, call: CallRecord, reserved: Amount) -> None:
         """Adds a call whose final cost is unknown, charging the amount that was reserved for it."""
         self.add(msgspec.structs.replace(call, counted=False, failed=True), reserved)
 
-    def _merge(self, model: ModelBill) -> None:
+    def _merge(self, model: ModelBill) -> tuple[str, str]:
+        """Adds a bill, and returns the key of the one that now includes it."""
         key = (model.provider, model.model)
         if key not in self._models and len(self._models) >= MODELS_MAX:
             key = (model.provider, OTHERS)
             self._models.setdefault(key, ModelBill(provider=key[0], model=key[1]))
         known = self._models.get(key)
         self._models[key] = model if known is None else known.merged(model)
+        return key
 
     def models(self) -> list[ModelBill]:
         """Returns a bill for each model."""
