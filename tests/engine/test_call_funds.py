@@ -159,3 +159,14 @@ def test_sub_budget_overrun_is_charged_to_parent():
     part = purse.part(None, 20)
     assert part.pay(part.reserve(Amount(0, 20)), Amount(0, 70)) == NOTHING
     assert (purse.cost.spent, part.cost.room) == (70, 0)
+
+
+@pytest.mark.parametrize("is_paid", [False, True])
+@pytest.mark.parametrize("limit_uj", [None, 800])
+@pytest.mark.parametrize("owner_keys", [None, {}, {"energy_max_uj": 500}])
+def test_shortcut_for_unlimited_energy_agrees_with_the_rooms(is_paid, limit_uj, owner_keys):
+    job = Job(2_000, is_paid=is_paid, funds_uj=1_000, energy_max_uj=limit_uj)
+    if owner_keys is not None:
+        job.entry.owner = Job(2_000, funds_uj=1_000, **owner_keys).entry
+        job.entry.owner.calls = None
+    assert job.energy.room == job.energy.rooms().usable
