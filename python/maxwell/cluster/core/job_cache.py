@@ -8,7 +8,7 @@ from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.due_jobs import DueJobs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from maxwell.cluster.core.actions import Action, Amendment
     from maxwell.cluster.core.attempts import LocalAttempt
@@ -55,7 +55,7 @@ class JobCache:
         rows: job rows, by name.
         unsettled: those that still need work. No periodic task visits the others.
         seen: the latest revision of each cached or deleted row.
-        attempts: local attempts, by job name.
+        attempts: a read-only view of the local attempts, by job name.
         withdrawn: the `made_at` of each failed submission that a delayed write may still create,
             by job ID.
         to_restore: rows from before a JetStream rollback.
@@ -68,7 +68,8 @@ class JobCache:
         self.rows: Final[dict[str, JobRow]] = {}
         self.unsettled: Final[dict[str, JobRow]] = {}
         self.seen: Final[dict[str, ObservedRevision]] = {}
-        self.attempts: Final[dict[str, LocalAttempt]] = {}
+        self._attempts: dict[str, LocalAttempt] = {}
+        self.attempts: Final[Mapping[str, LocalAttempt]] = self._attempts
         self.withdrawn: Final[dict[str, tuple[str, ...]]] = {}
         self.to_restore: Final[dict[str, JobRow]] = {}
         self.writing: Final[set[str]] = set()
@@ -123,6 +124,21 @@ class JobCache:
             self.mark_due(self.rows.pop(name, None))
             self.unsettled.pop(name, None)
             self.dirty.add(name)
+
+    def set_attempt(self, name: str, attempt: LocalAttempt | None) -> None:
+        """Stores a job's local attempt, or removes it."""
+        if attempt is None:
+            del self._attempts[name]
+        else:
+            self._attempts[name] = attempt
+        self.uncounted.add(name)
+
+    def attempt_to_change(self, name: str, fence: int) -> LocalAttempt | None:
+        """Returns an attempt whose state or process is about to change, unless it is gone."""
+        self.dirty.add(name)
+        self.uncounted.add(name)
+        attempt = self._attempts.get(name)
+        return attempt if attempt is not None and attempt.fence == fence else None
 
     def is_in_use(self, name: str) -> bool:
         """Returns whether this node has an attempt of a job, or a change to write to its row."""

@@ -57,12 +57,11 @@ class OwnedJobs:
 
         The job may have been reassigned to another node in the meantime.
         """
-        self._cache.attempts[name] = LocalAttempt(job, fence, 0)
-        self._cache.uncounted.add(name)
+        self._cache.set_attempt(name, LocalAttempt(job, fence, 0))
 
     def on_started(self, name: str, fence: int, pid: int) -> None:
         """Records that a job's process has started on this node."""
-        attempt = self._attempt(name, fence)
+        attempt = self._cache.attempt_to_change(name, fence)
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.pid = "running", pid
 
@@ -79,7 +78,7 @@ class OwnedJobs:
 
         `usage` is that of the earlier attempts, and replaces the attempt's first checkpoint.
         """
-        attempt = self._attempt(name, fence)
+        attempt = self._cache.attempt_to_change(name, fence)
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.exit_record, attempt.is_final = "refused", exit_record, is_final
             attempt.usage = usage
@@ -114,7 +113,7 @@ class OwnedJobs:
             event: a sentence that explains why the VM was left in `checkpoint`.
             results: adds the attempt's files to the row, in the write that accepts its exit.
         """
-        attempt = self._attempt(name, fence)
+        attempt = self._cache.attempt_to_change(name, fence)
         if attempt is not None:
             attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
             attempt.is_final |= is_final
@@ -157,12 +156,6 @@ class OwnedJobs:
             return row
         return replace(_with_pid(row, attempt), state="running")
 
-    def _attempt(self, name: str, fence: int) -> LocalAttempt | None:
-        attempt = self._cache.attempts.get(name)
-        self._cache.dirty.add(name)
-        self._cache.uncounted.add(name)
-        return attempt if attempt is not None and attempt.fence == fence else None
-
     # Reconciliation.
 
     def stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
@@ -173,8 +166,7 @@ class OwnedJobs:
             if billed is not None and billed.id == attempt.id and billed != row:
                 actions.append(self._cache.write(billed))
             else:
-                del self._cache.attempts[name]
-                self._cache.uncounted.add(name)
+                self._cache.set_attempt(name, None)
         elif not attempt.is_stopping:
             attempt.is_stopping = True
             actions.append(
@@ -196,8 +188,7 @@ class OwnedJobs:
             actions.append(self._cache.write(killed_row(row)))
         elif attempt is None:
             epoch = row.epoch if row.state == "reserved" else 0
-            self._cache.attempts[row.name] = LocalAttempt(row.id, row.fence, epoch)
-            self._cache.uncounted.add(row.name)
+            self._cache.set_attempt(row.name, LocalAttempt(row.id, row.fence, epoch))
             actions.append(Start(row))
         elif attempt.state == "refused":
             row = replace(row, usage=attempt.usage or row.usage)
