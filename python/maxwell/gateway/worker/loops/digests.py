@@ -25,9 +25,9 @@ class ReplyDigest(msgspec.Struct):
     arguments: int = 0
     text: int = 0
 
-    def add(self, messages: list[Json]) -> list[ToolCall]:
-        """Takes in messages or parts of them, and returns their tool calls."""
-        calls = tool_calls(messages)
+    def add(self, messages: list[Json], calls: list[ToolCall] | None = None) -> list[ToolCall]:
+        """Takes in messages or parts of them. Returns their tool calls, which may be passed in."""
+        calls = tool_calls(messages) if calls is None else calls
         for call in calls:
             self.ids = _extended(self.ids, call.id)
             self.add_text(encode(call.arguments or ""), is_argument=True)

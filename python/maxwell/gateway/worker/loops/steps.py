@@ -12,6 +12,7 @@ import msgspec
 from maxwell.gateway.worker.loops.digests import ReplyDigest
 from maxwell.gateway.worker.loops.fingerprints import Fingerprint, of_action, of_result
 from maxwell.gateway.worker.loops.messages import (
+    ToolCall,
     action_text,
     content_text,
     is_from_model,
@@ -72,6 +73,7 @@ class Step(msgspec.Struct, frozen=True):
 class _Span(msgspec.Struct):
     place: Place
     action: list[Json]
+    calls: list[ToolCall]
     action_text: str
     result: str
 
@@ -123,7 +125,7 @@ def latest_step(operation: str, body: Json, encoded: EncodedHistory | None = Non
     action, tools, marks = None, (), ()
     if last.action:
         digest = ReplyDigest()
-        tools = tool_names(call.name for call in digest.add(last.action))
+        tools = tool_names(call.name for call in digest.add(last.action, last.calls))
         action, marks = of_action(last.action_text), digest.marks()
     # An opening prompt is often long, and is not the result of an action.
     result = of_result(last.result) if last.action or reference else _NO_RESULT
@@ -134,12 +136,13 @@ def _span(history: _History, end: int, opening: int) -> _Span:
     middle = _run_start(history, end, from_model=False)
     start = _run_start(history, middle, from_model=True)
     result = content_text(history.objects(middle, end)) if end else ""
+    calls: list[ToolCall] = []
     text, identity = "", 0
     if action := history.objects(start, middle) if middle else []:
         calls = tool_calls(action)
         text = action_text(action, calls)
         identity = hash((_hash(text), *(call.id for call in calls)))
-    return _Span(Place(opening, start, identity, _hash(result)), action, text, result)
+    return _Span(Place(opening, start, identity, _hash(result)), action, calls, text, result)
 
 
 def _run_start(history: _History, end: int, *, from_model: bool) -> int:
