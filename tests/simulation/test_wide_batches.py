@@ -8,6 +8,7 @@ import pytest
 from maxwell.client import requests
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.batch_jobs import BatchJob
+from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.reservation_client import ReservationClient
 from maxwell.config.batches import BATCH_COUNT_MAX
@@ -142,5 +143,10 @@ async def test_running_jobs_rarely_ask_a_small_account_for_their_next_attempts(w
     monkeypatch.setattr(
         ReservationClient, "_reserve", lambda *all_: sent.append(1) or reserve(*all_)
     )
+    visits, maintain = [], RemoteBilling._maintain
+    monkeypatch.setattr(
+        RemoteBilling, "_maintain", lambda *all_: visits.append(1) or maintain(*all_)
+    )
     await asyncio.sleep(20)
     assert 2 <= len(sent) <= 4
+    assert len(visits) <= 2 * WIDE["count"]

@@ -268,7 +268,8 @@ class RemoteBilling:
         self._long_running.update(row.id for row in rows if row.state == "running")
         for row in rows:
             has_old_bill = any(attempt.fence != row.fence for attempt in row.lives)
-            if row.state != "running" or has_old_bill or self._is_due(row):
+            has_work = has_old_bill or self._is_due(row) or self._awaits_income(row)
+            if row.state != "running" or has_work:
                 self._due.add(row.id, row.name)
         await self._sender.send_overdue([row.name for row in rows])
         await self._release_abandoned(unused)
@@ -300,7 +301,7 @@ class RemoteBilling:
         if row.grants:
             is_known = self._next_grants.get(row.id) == (row.home, row.grants[0])
             return self._is_stranded(row) or not (is_known or (row.batch and not row.fence))
-        return self._is_stranded(row) or self._needs_reservation(row)
+        return self._is_stranded(row) or self._must_reserve(row)
 
     def _is_removed(self, name: str) -> bool:
         node = self._member.reconciler.nodes.get(name)
@@ -350,18 +351,21 @@ class RemoteBilling:
                 # An attempt that failed to start may have returned its reservation first.
                 await self.release(share)
             self._next_grants[row.id] = (row.home, row.grants[0])
-        elif self._needs_reservation(row) and not self._awaits_income(row):
+        elif self._must_reserve(row):
             if not share or share in used or not await self.shares.is_open(share):
                 share = await self._reserve_or_end(row)
                 self._next_grants[row.id] = (row.home, share)
             reconciler.amend(row.name, row.id, self._add_grant(share, row.fence))
+
+    def _must_reserve(self, row: JobRow) -> bool:
+        return self._needs_reservation(row) and not self._awaits_income(row)
 
     def _awaits_income(self, row: JobRow) -> bool:
         """Returns whether a share can wait. A job needs one at once to leave its node."""
         reconciler = self._member.reconciler
         is_short = reconciler.account_of(row) in self._short_until_ms
         is_staying = row.state == "running" and not self._is_evacuating(row.node)
-        return bool(row.batch) and is_short and is_staying
+        return bool(row.batch) and not row.grants and is_short and is_staying
 
     async def _reserve_or_end(self, row: JobRow) -> str:
         """Reserves a share, and ends a job whose account can never pay for its restart."""
