@@ -21,7 +21,7 @@ from maxwell.client.grant_env import fetch_env
 from maxwell.client.sync import SyncNode
 from maxwell.gateway.engine.bypass.bypass_detection import is_provider_key
 from maxwell.gateway.shared.environment import is_provider_variable
-from support.program import await_true, children_of, is_running
+from support.program import HANG_S, await_true, children_of, is_running
 from support.provider import KEYS, Invoice, serving
 
 pytestmark = [
@@ -33,6 +33,8 @@ CURL = (
     'curl -fsS "$OPENAI_BASE_URL/chat/completions" -H "Authorization: Bearer $OPENAI_API_KEY" '
     f"-H 'Content-Type: application/json' -d '{json.dumps(BODY)}'"
 )
+AWAIT_CONTINUE = f"-i -H 'Expect: 100-continue' --expect100-timeout {HANG_S}"
+"""Makes curl withhold the body until the server asks for it, and print each response's head."""
 PRELUDE = f"""
 import asyncio, os, sys, maxwell, openai
 def ask(client=None):
@@ -98,12 +100,22 @@ def test_shell_spends_a_grant_locally_and_on_a_laptop(daemon, invoice, tmp_path)
     (tmp_path / "laptop.env").write_text(output_of("grant", "env", token, *remote, cwd=tmp_path))
     assert "OPENAI_BASE_URL=https://" in (tmp_path / "laptop.env").read_text()
     for load in ("export $(cat local.env)", "set -a; . ./laptop.env"):
-        shell = ["sh", "-ec", f"{load}; env; {CURL}"]
+        shell = ["sh", "-ec", f"{load}; env; {CURL} {AWAIT_CONTINUE}"]
         seen = subprocess.check_output(shell, cwd=tmp_path, env={"PATH": os.environ["PATH"]})
+        assert re.findall(rb"HTTP/1.1 (\d+)", seen) == [b"100", b"200"]
         assert KEYS["openai"].encode() not in seen
     assert len(invoice.lines) == 2
     with maxwell.connect_sync(grant=token) as holder:
         await_true("billed", lambda: holder.grants()[0].spent_microusd == invoice.total_microusd)
+
+
+def test_gateway_asks_a_jobs_curl_for_its_body(daemon, provider):
+    # A grant's calls cannot show this, because the node's API answers the header for them.
+    with maxwell.connect_sync() as node:
+        shell = ["sh", "-c", f"{CURL} {AWAIT_CONTINUE}"]
+        job = node.submit(shell, env=provider.environ("openai"), spend_max="1 USD")
+        assert re.findall(r"HTTP/1.1 (\d+)", "\n".join(job.logs())) == ["100", "200"]
+        assert job.wait().models[0].cost_microusd == provider.invoice.total_microusd > 0
 
 
 def test_options_apply_and_a_missing_provider_is_named(daemon, provider):
