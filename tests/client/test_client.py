@@ -18,6 +18,7 @@ from daemon.fake_engine import TOKEN, ApiFixture
 from maxwell.api import models as api
 from maxwell.api.log_files import STDERR
 from maxwell.api.node_address import find_node
+from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError
@@ -263,6 +264,21 @@ def test_node_address_resolution(tmp_path: Path) -> None:
             find_node(wrong, {})
     with pytest.raises(ConfigError):
         find_node("/" + "x" * 200, {})
+
+
+@pytest.mark.parametrize("variable", ["HOME", "XDG_STATE_HOME"])
+def test_no_node_runs_where_the_default_socket_path_is_too_long(variable, tmp_path) -> None:
+    address = find_node(None, {variable: str(tmp_path / ("x" * 110))})
+
+    async def ask() -> None:
+        async with AsyncNode(address) as node:
+            await node.grants()
+
+    for request in (SyncNode(address).grants, lambda: asyncio.run(ask())):
+        with pytest.raises(NodeError) as caught:
+            request()
+        assert caught.value.code == "MX2001"
+        assert "too long" in caught.value.hint
 
 
 def test_closed_connection_is_reopened(served: ApiFixture) -> None:

@@ -19,6 +19,7 @@ from maxwell.api.state_dir import (
     TOKEN_LENGTH_MAX,
     TOKEN_VARIABLE,
     default_state_dir,
+    fits_socket_address,
 )
 from maxwell.errors import ConfigError, NodeError
 
@@ -141,7 +142,8 @@ def find_node(
     path = Path(os.path.expanduser(text)).absolute() if text else default_state_dir(environ)
     if path.name != SOCKET_FILE and not path.is_socket():
         path /= SOCKET_FILE
-    if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+    # A default that is too long only means that no node runs there, which some callers accept.
+    if text and not fits_socket_address(path):
         raise ConfigError(
             f"socket path is too long: {path}",
             hint=f"use a path of at most {SOCKET_PATH_BYTES_MAX} bytes",
@@ -157,6 +159,11 @@ def unreachable_error(address: Address, reason: str | None) -> NodeError:
         hint = (
             "check the port, wait if the machine is still booting, or enable remote access on it "
             "with `maxwell up --http 7654`"
+        )
+    elif not fits_socket_address(address.socket):
+        hint = (
+            f"that path is too long for a socket ({SOCKET_PATH_BYTES_MAX} bytes at most); start a "
+            "node with `maxwell up --state DIR`, and set --node or MAXWELL_NODE to DIR"
         )
     return NodeError(f"no node is running at {address}{why}", code="MX2001", hint=hint)
 

@@ -72,6 +72,14 @@ def default_state_dir(environ: Mapping[str, str] | None = None) -> Path:
     return Path("/tmp") / f"maxwell-node-{os.getuid()}"  # noqa: S108 - see `StateDirectory`
 
 
+def fits_socket_address(path: str | Path) -> bool:
+    """Returns whether a path is short enough for a Unix socket.
+
+    A node does not bind a longer one through `/proc`: sandboxes find the sockets to hide by name.
+    """
+    return len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX
+
+
 def _can_create(home: Path) -> bool:
     """A node creates a missing home for its key, which must not change the default directory."""
     nearest = next(path for path in (home, *home.parents) if os.path.lexists(path))
@@ -114,7 +122,7 @@ class StateDirectory:
                 f"failed to create the state directory {self.path}: {error.strerror}",
                 hint="choose another directory with --state",
             ) from error
-        if len(os.fsencode(self.socket)) > SOCKET_PATH_BYTES_MAX:
+        if not fits_socket_address(self.socket):
             os.close(self._lock)
             raise ConfigError(
                 f"state directory path is too long for a Unix socket: {self.path}",

@@ -99,7 +99,7 @@ class BatchRun:
     def _state(self) -> Path:
         name = f"maxwell-run-{self._file.node_id}"
         path = state_dir.default_state_dir().with_name(name)
-        fits = len(os.fsencode(path / state_dir.SOCKET_FILE)) <= state_dir.SOCKET_PATH_BYTES_MAX
+        fits = state_dir.fits_socket_address(path / state_dir.SOCKET_FILE)
         return path if fits else Path("/var/tmp", name)  # noqa: S108 - a random name
 
     def _node(self) -> LocalNode:

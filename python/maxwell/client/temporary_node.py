@@ -19,7 +19,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.node_address import Address
-from maxwell.api.state_dir import CONNECTION_FILE, LOCK_FILE, SOCKET_FILE, read_connection_info
+from maxwell.api.state_dir import (
+    CONNECTION_FILE,
+    LOCK_FILE,
+    SOCKET_FILE,
+    fits_socket_address,
+    read_connection_info,
+)
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
@@ -37,6 +43,7 @@ START_TIMEOUT_S: Final = 600
 STOP_TIMEOUT_S: Final = 30
 _POLL_INTERVAL_S: Final = 0.01
 LOG_FILE: Final = "up.log"
+_PREFIX: Final = "maxwell-private-"
 _REMOVE_SCRIPT: Final = (
     'state=$1; shift; [ $# = 0 ] && sleep 1 || "$@" "$state"; rm -rf -- "$state"'
 )
@@ -115,7 +122,9 @@ class LocalNode:
 
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
-        self._directory = self._state or Path(tempfile.mkdtemp(prefix="maxwell-private-"))
+        moved = {} if _has_short_temp_dir() else {"TMPDIR": "/tmp"}  # noqa: S108 - uses mkdtemp
+        parent = moved.get("TMPDIR")
+        self._directory = self._state or Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
         (self._directory / CONNECTION_FILE).unlink(missing_ok=True)
         script = ["/bin/sh", "-c", _REMOVE_SCRIPT, "sh", str(self._directory), *self._rescue]
         reader, writer = os.pipe()  # The watchdog keeps the only writer.
@@ -132,7 +141,7 @@ class LocalNode:
                 stdin=pipe if self._rescue else subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=log,
-                env=child_environment(),
+                env=child_environment() | moved,
                 process_group=0,
             )
         deadline = time.monotonic() + START_TIMEOUT_S
@@ -159,6 +168,11 @@ class LocalNode:
         if self._watchdog is not None:
             shutil.rmtree(self._directory, ignore_errors=True)
             self._watchdog.dismiss()
+
+
+def _has_short_temp_dir() -> bool:
+    """Returns whether `TMPDIR` leaves room for the node's sockets, of which this is the longest."""
+    return fits_socket_address(Path(tempfile.gettempdir(), f"{_PREFIX}XXXXXXXX", SOCKET_FILE))
 
 
 def stop_orphan(state: Path, records: Path | None) -> None:
