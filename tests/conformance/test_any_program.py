@@ -217,12 +217,13 @@ print(limit.bill().cost_microusd)
     assert "openai.OpenAI" not in err
 
 
-def test_block_needs_no_short_paths(provider, tmp_path):
+def test_block_needs_no_short_paths_and_names_its_limit(provider, tmp_path):
     (deep := tmp_path / ("x" * 110)).mkdir()
     code = "with maxwell.spend_limit('0.006 USD'):\n    for _ in range(50): ask()"
     with program(code, provider.environ("openai") | {"TMPDIR": str(deep)}, deep) as process:
         err = process.communicate()[1]
     assert 0 < provider.invoice.total_microusd <= 6_000, err
+    assert "(raise the limit in `spend_limit()`" in err
 
 
 @pytest.mark.slow

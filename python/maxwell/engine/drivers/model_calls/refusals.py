@@ -96,7 +96,10 @@ def refused_call(
         options["spend_max"] = _round_up((config.spend_max_microusd or 0) + missing)
     elif not daily and (missing := _missing(needed.cost_microusd, cost.payer)):
         more = format_cost(_round_up(missing), exact=True)
-        texts.append(f"its grant needs {more} more (the operator can run `maxwell grant limit`)")
+        remedy = "the operator can run `maxwell grant limit`"
+        if config.is_key:  # A `spend_limit` block makes its own grant, which ends with it.
+            remedy = f"raise the limit in `spend_limit()`, or if you were given a grant, {remedy}"
+        texts.append(f"its grant needs {more} more ({remedy})")
     if daily:
         texts.append(daily)
     elif lacks_energy and not missing and (forecast := _energy_forecast(entry, needed.energy_uj)):
