@@ -36,12 +36,12 @@ html_extra_path = [
 
 
 def add_sidebar(_app: Sphinx, name: str, source: list[str]) -> None:
-    """Builds the sidebar from the page tables in index.md."""
+    """Builds the sidebar from the lists of pages in index.md."""
     if name != "index":
         return
     for section in source[0].split("\n## ")[1:]:
         caption = section.partition("\n")[0]
-        if pages := "\n".join(re.findall(r"^\| \[.*?\]\((.*?)\.md\)", section, re.MULTILINE)):
+        if pages := "\n".join(re.findall(r"^- \[.*?\]\((.*?)\.md\)", section, re.MULTILINE)):
             source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
 
 
