@@ -7,11 +7,13 @@ import json
 import os
 import signal
 import subprocess
+from contextlib import closing
 
 import msgspec
 import pytest
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.engine import handle
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.supervision import gateway_process
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
@@ -22,6 +24,7 @@ from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.job_server import JobServer
 from maxwell.gateway.worker.serving.request_parser import Request
 from maxwell.records.energy_cost_pair import NOTHING
+from support.certificates import server_tls_context
 
 from .conftest import ThreadProcess
 from .engine import BODY, CHAT, HELD, costs, running
@@ -282,3 +285,33 @@ def test_jobs_survive_a_stopped_and_a_killed_process(provider, monkeypatch):
     for job in (first, second):
         assert costs(job) == [(2, reserved + CHAT_MICROUSD)]
         assert (job.purse.cost.spent, job.purse.reserved) == (reserved + CHAT_MICROUSD, NOTHING)
+
+
+def test_only_unconfined_jobs_of_the_owner_share_tls_connections(tmp_path, monkeypatch):
+    tls = server_tls_context(tmp_path, "localhost")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
+    with serving() as provider, running(ThreadProcess(), provider) as engine:
+        accepted, accept = [], provider.get_request
+
+        def accept_tls():
+            client, address = accept()
+            accepted.append(address)
+            return tls.wrap_socket(client, server_side=True), address
+
+        provider.get_request = accept_tls
+        environ = {"OPENAI_BASE_URL": f"https://localhost:{provider.server_address[1]}/v1"}
+
+        def connections_after_call(key, *, has_socket=False, owner=None):
+            job = handle.Gateway(engine.process, Purse(None, 500_000), has_socket=has_socket)
+            with closing(job):
+                job.object_owner = owner
+                job.start(provider.environ | environ | {"OPENAI_API_KEY": key})
+                assert engine.post(job.key).status_code == 200
+                assert provider.seen[-1].headers["Authorization"] == f"Bearer {key}"
+                assert costs(job) == [(1, CHAT_MICROUSD)]
+            return len(accepted)
+
+        assert [connections_after_call(key) for key in ("first", "second")] == [1, 1]
+        assert connections_after_call("first", has_socket=True) == 2
+        assert connections_after_call("first", owner=(str(tmp_path / "owners"), "ada")) == 3
+        assert connections_after_call("third") == 3

@@ -80,7 +80,8 @@ class ProviderConnection:
         if isinstance(poller, StreamPoller):
             poller.add(self._socket.fileno(), self.reader, self._deliver)
         elif poller is not None:
-            poller.add_reader(self._socket.fileno(), self._read)
+            # The callback outlives the request, so it must not keep the request's context.
+            Context().run(poller.add_reader, self._socket.fileno(), self._read)
 
     def reuse(self, *, has_paused: bool) -> None:
         """Prepares for another request. After a pause, a router may have forgotten the flow."""

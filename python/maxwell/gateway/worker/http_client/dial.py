@@ -49,7 +49,7 @@ def basic_credentials(url: URL) -> str:
 
 
 class Dialer:
-    """Opens one job's connections.
+    """Opens one pool's connections.
 
     Args:
         tls: returns the context that verifies certificates.
@@ -102,7 +102,7 @@ class Dialer:
         )
 
     def _look_up(self, peer: URL) -> _Lookup:
-        """Starts a look-up that the job's calls share, because it occupies a thread."""
+        """Starts a look-up that the pool's calls share, because it occupies a thread."""
 
         def forget(lookup: _Lookup) -> None:
             del self._lookups[peer]

@@ -1,4 +1,4 @@
-"""Sends one job's requests, and keeps its connections open between an agent's steps."""
+"""Sends requests to providers, and keeps the connections open between agents' steps."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class IdleLimits:
 
 
 class UpstreamPool:
-    """A job's connections to its providers.
+    """The connections to providers of one job, or of jobs that may trust each other.
 
     Args:
         tls: returns the context that verifies providers' certificates.
@@ -101,7 +101,7 @@ class UpstreamPool:
         """
         target = _target_of(method, url, proxy)
         head, origin = _request_head(target, headers, len(body)), target.origin
-        idle = self.idle.setdefault(origin, {})
+        idle = self.idle.get(origin)
         connection = next(reversed(idle)).take() if idle else None
         while True:
             response = Response(
@@ -127,9 +127,8 @@ class UpstreamPool:
 
     def close(self) -> None:
         """Closes the idle connections."""
-        for idle in self.idle.values():
-            for connection in list(idle):
-                connection.abort()
+        for connection in [one for idle in self.idle.values() for one in idle]:
+            connection.abort()
 
 
 class _Idle:
@@ -143,7 +142,7 @@ class _Idle:
         self._ends_at = self._since + pool.limits.limit_s(origin, keep_alive)
         connection.set_alarm(self._ends_at)
         connection.receiver = self
-        pool.idle[origin][self] = pool.descriptors.spare[self] = None
+        pool.idle.setdefault(origin, {})[self] = pool.descriptors.spare[self] = None
         pool.descriptors.free -= 1
         if pool.descriptors.free < 0:
             self.abort()
@@ -173,6 +172,8 @@ class _Idle:
     def _remove(self) -> None:
         pool = self._pool
         del pool.idle[self._origin][self], pool.descriptors.spare[self]
+        if not pool.idle[self._origin]:
+            del pool.idle[self._origin]
         pool.descriptors.free += 1
 
 

@@ -19,7 +19,6 @@ from maxwell.gateway.worker.calls.hosted_features import admit_features
 from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
 from maxwell.gateway.worker.calls.stalled_streams import StalledStreams
 from maxwell.gateway.worker.calls.sub_budgets import PATH, SubBudgets
-from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.loops.conversations import Conversations
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.gateway.worker.model_servers.metered_call import ModelServerCall
@@ -44,11 +43,10 @@ from maxwell.gateway.worker.serving.routes import SERVED, Route, find_route
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
 
 if TYPE_CHECKING:
-    import ssl
     from collections.abc import Callable
 
     from maxwell.gateway.shared.billing_ipc import Account, Setup
-    from maxwell.gateway.worker.http_client.pacing import StreamPoller
+    from maxwell.gateway.worker.http_client.pool import UpstreamPool
     from maxwell.gateway.worker.model_servers.transformers.service import TransformerService
     from maxwell.gateway.worker.serving.connections import DescriptorPool
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
@@ -63,14 +61,14 @@ class Shared(NamedTuple):
     """The resources that the jobs of a gateway worker share.
 
     Attributes:
-        tls: returns the context that verifies providers' certificates.
+        new_pool: returns a pool of connections to providers for one job.
+        tls_pool: saves a handshake for each job that has the owner's privileges anyway.
     """
 
-    tls: Callable[[], ssl.SSLContext]
+    new_pool: Callable[[], UpstreamPool]
+    tls_pool: UpstreamPool
     buffers: BufferPool
     descriptors: DescriptorPool
-    poller: StreamPoller
-    idle_limits: IdleLimits
     turns: Turns
 
 
@@ -89,7 +87,10 @@ class JobServer:
         self._sub_budgets = SubBudgets(setup, budget_client)
         self._streams = StalledStreams(budget_client.silent)
         self._limits = JobLimits(shared.buffers, shared.turns)
-        self._pool = UpstreamPool(shared.tls, shared.descriptors, shared.poller, shared.idle_limits)
+        self._pool = shared.new_pool()
+        # A hostile request could leave a connection in a state that exposes the next one.
+        is_trusted = not (setup.is_confined or setup.object_owner)
+        self._tls_pool = shared.tls_pool if is_trusted else self._pool
         self._settings = SettingsCache()
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
@@ -244,8 +245,10 @@ class JobServer:
                 "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
             )
         if name not in self._upstreams:
+            # A plain connection is cheap, and an idle one can occupy a local server's only thread.
+            pool = self._tls_pool if provider.address.startswith("https:") else self._pool
             self._upstreams[name] = Upstream(
-                name, provider, self._pool, self._tariff, self._setup.read_timeout_s
+                name, provider, pool, self._tariff, self._setup.read_timeout_s
             )
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].stops_billing = name in self._setup.cancelling

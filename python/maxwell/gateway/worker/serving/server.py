@@ -1,8 +1,8 @@
 """A gateway worker's HTTP server: finds the job that a request belongs to.
 
 On the TCP listener, the key selects the job. A sandboxed job also has its own Unix socket, which
-accepts no other job's keys. Jobs share only the published rates and the engine's proxy and
-certificate settings; everything else is in a `JobServer`.
+accepts no other job's keys. Jobs share only the published rates, the engine's proxy and certificate
+settings and what is in `Shared`; everything else is in a `JobServer`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from maxwell.gateway.shared.billing_ipc import (
 from maxwell.gateway.shared.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.http_client.pacing import StreamPoller
-from maxwell.gateway.worker.http_client.pool import IdleLimits
+from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
 from maxwell.gateway.worker.serving.client_response import ClientResponse
@@ -63,14 +63,11 @@ class Server:
     def __init__(self, channel: ControlChannel, meter: LoadMeter) -> None:
         self._channel = channel
         self._meter = meter
-        self._shared = Shared(
-            cache(provider_context),
-            BufferPool(),
-            DescriptorPool(),
-            StreamPoller(),
-            IdleLimits(),
-            Turns(lambda: meter.idle_count),
-        )
+        self._poller = StreamPoller()
+        tls, descriptors = cache(provider_context), DescriptorPool()
+        new_pool = partial(UpstreamPool, tls, descriptors, self._poller, IdleLimits())
+        turns = Turns(lambda: meter.idle_count)
+        self._shared = Shared(new_pool, new_pool(), BufferPool(), descriptors, turns)
         self._anonymous = ConnectionGroup(self._shared.descriptors, is_anonymous=True)
         self._jobs: dict[int, JobServer] = {}
         self._prefixes: dict[int, str] = {}
@@ -104,7 +101,8 @@ class Server:
             for number in [*self._jobs, *self._ended]:
                 self._close(number)
             await asyncio.gather(*self._closing, *filter(None, [self._loading]))
-            self._shared.poller.close()
+            self._shared.tls_pool.close()
+            self._poller.close()
 
     async def _listen(self, listener: socket.socket) -> None:
         # Clients of jobs that are not yet announced would displace each other from the group.
