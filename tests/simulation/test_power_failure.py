@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from maxwell.cluster.member import ATTEMPTS_FILE
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
+from simulation.steps import stored_rows
 
 
 async def finish_unreported(world):
@@ -59,6 +61,26 @@ async def test_files_that_a_power_failure_may_have_damaged_are_only_kept(world, 
         await node.start()
         await node.stop()
         node.clock.reboot()
+    await restart(world, node)
+    status = await world.wait(job)
+    assert (status.outcome, delivered(world)) == ("lost", {"input": True})
+    (kept,) = node.state.glob("jobs/undelivered/*/*/out")
+    assert str(kept.parent) in status.warnings[-1]
+    await world.until(lambda: not list(node.state.glob("jobs/j.*")))
+
+
+@pytest.mark.parametrize("journal", ["intact", "lost"])
+@simulated
+async def test_files_are_kept_if_the_power_fails_before_the_start_is_published(world, journal):
+    (node,) = await world.cluster("a")
+    (world.root / "work/input").write_text("original")
+    job = await world.submit(node, "j", Script((Write("out"), Sleep(60))), kind="carried")
+    directory = (await world.running(job)).supervisor.cwd
+    await world.until((directory / "out").exists)
+    assert [row.state for row in stored_rows(world).values()] == ["reserved"]
+    lines = (node.state / ATTEMPTS_FILE).read_bytes()
+    node.lose_power()
+    (node.state / ATTEMPTS_FILE).write_bytes(lines if journal == "intact" else b"")
     await restart(world, node)
     status = await world.wait(job)
     assert (status.outcome, delivered(world)) == ("lost", {"input": True})

@@ -422,6 +422,8 @@ class Member:
         match action:
             case actions.Start(row):
                 self.local_jobs.start(row)
+            case actions.Abandon(row):
+                self.local_jobs.abandon(row)
             case actions.Stop(name, fence, cause, reason):
                 self.local_jobs.stop(fence, messages.Kill(name, reason, cause))
             case actions.MoveVm():

@@ -66,6 +66,12 @@ class Start(NamedTuple):
     row: JobRow
 
 
+class Abandon(NamedTuple):
+    """An action that reports an attempt from before a crash as lost, and keeps its files."""
+
+    row: JobRow
+
+
 class Stop(NamedTuple):
     """An action that stops a job's local process."""
 
@@ -99,7 +105,7 @@ class Lease(NamedTuple):
 
 
 StoreAction: TypeAlias = WriteNode | WriteJob | Announce | Notify | ReadJob | ScanJobs
-Action: TypeAlias = StoreAction | Enqueue | Start | Stop | MoveVm | Renew
+Action: TypeAlias = StoreAction | Enqueue | Start | Abandon | Stop | MoveVm | Renew
 
 Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
 """An idempotent update to a job's stored state."""

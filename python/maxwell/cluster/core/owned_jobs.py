@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.actions import Action, Amendment, Renew, Start, Stop
+from maxwell.cluster.core.actions import Abandon, Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.attempts import LocalAttempt
 from maxwell.cluster.core.job_status import (
     exit_record_of,
@@ -180,7 +180,10 @@ class OwnedJobs:
         is_killed = row.kill_reason is not None
         if attempt is None and self._is_inherited(row):
             self.adopt(row.name, row.id, row.fence)
-            self.on_exited(row.name, row.fence, "", is_lost=True)
+            if row.folder:
+                actions.append(Abandon(row))
+            else:
+                self.on_exited(row.name, row.fence, "", is_lost=True)
         elif row.epoch != self._leases.epoch:
             # Reclaim a job from an earlier epoch that no peer has taken over.
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
