@@ -1,13 +1,29 @@
-//! The process's address-space limit (`RLIMIT_AS`), which counts reserved as well as used memory.
+//! The process's address-space limit, which counts reserved as well as used memory.
 
 use std::sync::OnceLock;
 
-use crate::memory_pages::PAGE_BYTES;
+use crate::memory_pages::host_page_bytes;
+
+/// The address space of an x86-64 process, which holds the largest instance pool.
+const AMPLE_BYTES: u64 = 1 << 47;
 
 /// Returns the limit in bytes, or `None` if there is none. It is read once per process.
 pub(crate) fn limit_bytes() -> Option<u64> {
     static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
-    *LIMIT.get_or_init(|| rustix::process::getrlimit(rustix::process::Resource::As).current)
+    *LIMIT.get_or_init(|| {
+        let resource_limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
+        let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
+        resource_limit.into_iter().chain(kernel_limit_bytes(&maps)).min()
+    })
+}
+
+/// Returns the size of the address space if it is small, as with some Arm64 kernels.
+///
+/// Linux puts the main stack near its end.
+fn kernel_limit_bytes(maps: &str) -> Option<u64> {
+    let (stack, _) = maps.lines().find(|line| line.ends_with(" [stack]"))?.split_once('-')?;
+    let size = u64::from_str_radix(stack, 16).ok()?.checked_next_power_of_two()?;
+    (size < AMPLE_BYTES).then_some(size)
 }
 
 /// Returns the free address space that starting a guest requires, given its memory's reservation.
@@ -50,5 +66,22 @@ fn advice(limit_bytes: u64) -> String {
 fn used_bytes() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split(' ').next()?.parse().ok()?;
-    Some(pages.saturating_mul(PAGE_BYTES as u64))
+    Some(pages.saturating_mul(host_page_bytes() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_address_space_is_a_limit() {
+        let limit = |start: &str| {
+            let maps = format!("400000-401000 r-xp 0 0 1 /a\n{start}-0 rw-p 0 00:00 0  [stack]\n");
+            kernel_limit_bytes(&maps)
+        };
+        assert_eq!(limit("7fd3a5e000"), Some(512 << 30));
+        assert_eq!(limit("3ffd3a50000"), Some(4 << 40));
+        assert_eq!([limit("7ffd3a5e1000"), limit("ffffd3a5e000")], [None; 2]);
+        assert_eq!(kernel_limit_bytes(""), None);
+    }
 }

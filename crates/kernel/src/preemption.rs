@@ -35,6 +35,9 @@
 //! To debug a failure, start with these parts of Wasmtime: `compile_wasm_to_array_trampoline`,
 //! `VMFuncRef` in `vmtypes.rs`, `traphandlers.rs` and `fiber.rs`.
 
+// Only x86-64 has the signal handler that uses most of this.
+#![cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
+
 mod bulk_memory;
 pub(crate) mod preemptor;
 pub(crate) mod rewrite;

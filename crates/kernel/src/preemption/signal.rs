@@ -12,7 +12,6 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
-use super::preemptor;
 use super::trampoline::Trampoline;
 use crate::error::{KernelError, Result};
 use crate::signal_mask;
@@ -173,7 +172,7 @@ extern "C" fn on_signal(_: libc::c_int, info: *mut libc::siginfo_t, context: *mu
     let (info, context) = unsafe { (&*info, &*context.cast::<libc::ucontext_t>()) };
     let address = context.uc_mcontext.gregs[libc::REG_RIP as usize];
     let address = usize::try_from(address.cast_unsigned()).unwrap_or(0);
-    preemptor::with(|state| {
+    super::preemptor::with(|state| {
         if info.si_code == libc::SI_TIMER {
             state.record_timer();
         } else {
