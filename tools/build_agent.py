@@ -1,11 +1,11 @@
 """Compiles the VM guest agent into python/maxwell/vm/bin as a static executable.
 
-A host that cannot build it still gets a working Maxwell, which then rejects `--vm` and says why.
+It also serves `exec` and `cp` in confined commands. A host that cannot build it still gets a
+working Maxwell, which then rejects those and `--vm`, and says why.
 """
 
 from __future__ import annotations
 
-import platform
 import shutil
 import sys
 
@@ -16,8 +16,6 @@ OUTPUT = REPOSITORY / "python/maxwell/vm/bin/maxwell-vm-agent"
 
 def unsupported_reason() -> str | None:
     """Returns why this host cannot build the agent, if it cannot."""
-    if (machine := platform.machine()) != "x86_64":
-        return f"VMs need an x86-64 host, and this one is {machine}"
     if shutil.which("cargo") is None:
         return "cargo is not on PATH"
     if lacks_static_libc():
@@ -28,7 +26,7 @@ def unsupported_reason() -> str | None:
 def main() -> int:
     """Builds the agent and returns an exit status."""
     if (reason := unsupported_reason()) is not None:
-        print(f"warning: building without VM support: {reason}", file=sys.stderr)
+        print(f"warning: building without VMs, `exec` and `cp`: {reason}", file=sys.stderr)
         return 0
     # QEMU translates code again for each new address, and every exec starts the agent.
     return build(OUTPUT, is_static=True, flags=("-Crelocation-model=static",))

@@ -26,7 +26,9 @@ RECORD_BYTES_MAX: Final = 64 << 10
 _CPUINFO: Final = Path("/proc/cpuinfo")
 _IDENTITY: Final = frozenset(
     {"vendor_id", "cpu family", "model", "model name", "stepping", "flags"}
+    | {"CPU implementer", "CPU part", "CPU variant", "Features"}
 )
+"""The fields that identify an x86-64 processor, and an Arm64 one."""
 
 Record = TypeVar("Record")
 

@@ -266,7 +266,9 @@ def model_text(found: Calibration) -> str:
 
 def check_kvm(device: Path) -> Check:
     """Checks whether the KVM device is accessible."""
-    if not device.exists():
+    if os.uname().machine != "x86_64":
+        detail = "not used, because VMs need an x86-64 host"
+    elif not device.exists():
         detail = "not found; VMs use emulation"
     elif os.access(device, os.R_OK | os.W_OK):
         # Access is not sufficient: some hosts create a vCPU, but every guest hangs.

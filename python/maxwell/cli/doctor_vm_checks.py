@@ -51,6 +51,7 @@ def check_images() -> Check:
 
     name = "VM images"
     try:
+        tools.require_x86_64()
         images, kernel = list_images(), cached_kernel()
         is_outdated = any(map(is_outdated_default, images))
     except MaxwellError as error:

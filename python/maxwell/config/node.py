@@ -162,7 +162,14 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
     timed = table.choice("metering", ("counted", "timed"), default=default_mode) == "timed"
     if deterministic and "deterministic" in table.overridden:
         return False, None  # The command line overrides the file's metering mode.
-    if timed and deterministic:
+    if timed and not CAN_TIME:
+        table.report_error(
+            "metering",
+            "metering: timed metering needs an x86-64 host",
+            code="MX1009",
+            hint='remove metering, or set metering = "counted"',
+        )
+    elif timed and deterministic:
         table.report_error(
             "metering",
             "metering: a deterministic run requires counted metering",
@@ -182,7 +189,7 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
             "slice",
             "slice: requires timed metering",
             code="MX1009",
-            hint='set metering = "timed", or set `slice_quanta`',
+            hint='set metering = "timed" on an x86-64 host, or set `slice_quanta`',
         )
     elif slice_ns is not None and slice_ns > SLICE_NS_MAX:
         table.report_error(

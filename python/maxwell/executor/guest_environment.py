@@ -19,7 +19,7 @@ PACKAGE_DIRECTORY: Final = os.path.dirname(os.path.dirname(os.path.abspath(__fil
 MODULE_SUBDIRECTORY: Final = "client/guest"
 """The directory of `maxwell_guest.py`. It holds no other module, so it shadows nothing."""
 AGENT_PROGRAM: Final = os.path.join(PACKAGE_DIRECTORY, "vm", "bin", "maxwell-vm-agent")
-"""A VM's init process and every sandbox's exec server. Only x86-64 builds have it."""
+"""A VM's init process and every sandbox's exec server. It needs a static C library to build."""
 
 
 def guest_variables(

@@ -132,10 +132,11 @@ def test_host_without_apt_is_told_to_supply_a_kernel(monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize(
     ("machine", "message"), [("x86_64", "agent is missing"), ("aarch64", "this one is aarch64")]
 )
-def test_missing_agent(
+def test_missing_agent_or_other_architecture(
     agent: Path, monkeypatch: pytest.MonkeyPatch, machine: str, message: str
 ) -> None:
-    agent.unlink()
+    if machine == "x86_64":  # Arm64 has the agent, for confined commands.
+        agent.unlink()
     monkeypatch.setattr(platform, "machine", lambda: machine)
     with pytest.raises(VmError, match=message) as error:
         boot_files()

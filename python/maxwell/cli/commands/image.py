@@ -86,7 +86,9 @@ def build(
     from maxwell.vm.images.kernel import ensure_kernel
     from maxwell.vm.images.names import DEFAULT_NAME, require_name
     from maxwell.vm.images.store import find_image, is_intact
+    from maxwell.vm.images.tools import require_x86_64
 
+    require_x86_64()
     names = tuple(map(require_name, names or [DEFAULT_NAME]))
     image = find_image(names[0]) if if_missing else None
     if image is None or not set(names) <= set(image.names) or not is_intact(image):

@@ -333,11 +333,13 @@ def command(
 def _e2b(
     text: str, node: NodeConfig, allows_builds: bool, settings: Settings
 ) -> tuple[BindAddress, E2bSettings]:
-    """Returns the endpoint's address and settings, or raises `ConfigError`."""
+    """Returns the endpoint's address and settings, or raises `MaxwellError`."""
     from maxwell.config.schema import tenant_disk_bytes
     from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.bind_address import parse_bind_address
+    from maxwell.vm.images.tools import require_x86_64
 
+    require_x86_64("--e2b, whose sandboxes are VMs,", "omit --e2b, or use an x86-64 node")
     return parse_bind_address(text if ":" in text else f"127.0.0.1:{text}"), E2bSettings(
         hosts=node.tenant_hosts,
         cores_max=min(node.cells, len(os.sched_getaffinity(0))),

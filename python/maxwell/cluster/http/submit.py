@@ -513,7 +513,7 @@ class SubmissionRouter:
             raise VmError(
                 "no node in the cluster can run VMs",
                 code="MX2101",
-                hint="run `maxwell doctor` on a node to see which programs it lacks",
+                hint="VMs need an x86-64 node; `maxwell doctor` there lists any missing programs",
             )
 
     async def _check_member_names(self, template: ProcessConfig, work: api.Submission) -> None:

@@ -34,6 +34,7 @@ SERVER_VARIABLE: Final = "MAXWELL_NATS_SERVER"
 """Selects a custom server binary, whose checksum is not verified."""
 DIGESTS: Final = {
     "dd9b8a99f78955e35108355176d2fe61269efb909698eb9fce3d5d81a70e2bda": "2.15.1, Linux x86-64",
+    "343009a85281846edd8cf8b31227617b5d9ba068b1b09a4821179ea334345d8f": "2.15.1, Linux Arm64",
 }
 """SHA-256 checksums of the trusted server binaries."""
 STARTUP_TIMEOUT_S: Final = 60

@@ -121,7 +121,7 @@ class JobAccess:
             raise ConfigError(
                 f"{feature} is not supported on this node, which lacks maxwell-vm-agent",
                 code="MX1009",
-                hint="the agent is built only for x86-64",
+                hint="install the static C library on the node, then reinstall Maxwell",
             )
         # The owner's job may hold host directories, secrets and network access that a tenant lacks.
         if is_tenant() and not found.is_tenant:

@@ -19,6 +19,7 @@ from maxwell.units import format_bytes
 from maxwell.vm.images.boot_files import require_agent
 from maxwell.vm.images.build import check_build
 from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
+from maxwell.vm.images.tools import require_x86_64
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -118,6 +119,7 @@ def export_node_root(directory: Path, contents: Contents, progress: Progress = n
 def _built_root(
     destination: Path, contents: Contents, progress: Progress
 ) -> Generator[tuple[RootFiles, Path]]:
+    require_x86_64("the node image", "run `maxwell up` as a systemd service instead")
     pins = requirements(contents.extras)
     check_build(contents.packages, TOOLS)
     require_agent()

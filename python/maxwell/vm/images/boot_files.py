@@ -84,10 +84,10 @@ def boot_files(progress: Progress | None = None) -> BootFiles:
 
 def require_agent() -> None:
     """Raises MX2101 if this installation cannot run VMs."""
-    if not AGENT_PATH.is_file():
-        from maxwell.vm.images.tools import require_x86_64
+    from maxwell.vm.images.tools import require_x86_64
 
-        require_x86_64()
+    require_x86_64()
+    if not AGENT_PATH.is_file():
         raise VmError(
             f"the guest agent is missing: {AGENT_PATH}",
             code="MX2101",

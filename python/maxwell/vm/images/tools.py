@@ -58,14 +58,13 @@ _FULL_DISK_BYTES: Final = 1 << 20
 """With less free space, a failure is attributed to the disk. Not every tool reports ENOSPC."""
 
 
-def require_x86_64() -> None:
+def require_x86_64(
+    feature: str = "a VM", hint: str = "use --confine to isolate a command without a VM"
+) -> None:
     """Raises MX2101 on other processors."""
     if (machine := platform.machine()) != "x86_64":
-        raise VmError(
-            f"VMs need an x86-64 host, and this one is {machine}",
-            code="MX2101",
-            hint="use --confine to isolate a command without a VM",
-        )
+        message = f"{feature} needs an x86-64 host, and this one is {machine}"
+        raise VmError(message, code="MX2101", hint=hint)
 
 
 def find_tool(name: str) -> str | None:

@@ -6,6 +6,7 @@ import errno
 import glob
 import hashlib
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -99,7 +100,7 @@ def retest(backend: Backend) -> str:
 
 def has_vm_programs() -> bool:
     """Returns whether a monitor, its sandbox and the agent are installed. Runs nothing."""
-    has_monitor = shutil.which(_QEMU) or _find_firecracker()
+    has_monitor = platform.machine() == "x86_64" and (shutil.which(_QEMU) or _find_firecracker())
     return bool(has_monitor and shutil.which("bwrap")) and AGENT_PATH.is_file()
 
 
