@@ -42,6 +42,8 @@ class Installation:
         for packed in list(directory.rglob("*.xz")):
             packed.with_suffix("").write_bytes(lzma.decompress(packed.read_bytes()))
             packed.unlink()
+        for escaped in list(directory.rglob("*%3A*")):
+            escaped.rename(escaped.with_name(escaped.name.replace("%3A", ":")))
         shutil.copy(REPOSITORY / "examples/models/digits_mlp.onnx", directory)
         key = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
         (directory / "data").mkdir(exist_ok=True)
