@@ -138,6 +138,26 @@ def test_template_is_sandboxed_and_bounded(
     assert caught.value.code == "MX1747"
 
 
+SLOW_IMPORT = """
+import os, sys, time
+while time.process_time() < 1.2:
+    pass
+sys.path.remove(os.path.dirname(__file__))
+del sys.modules[__name__]
+import markupsafe
+"""
+
+
+def test_slow_start_does_not_count_against_the_template(tmp_path, monkeypatch):
+    import jinja2  # noqa: F401 - only the child process is to start slowly
+
+    (tmp_path / "markupsafe.py").write_text(SLOW_IMPORT)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(chat_template, "CPU_S", 1)
+    texts = chat_template.render_template("{{ 6 * 7 }}", [HELLO], {}, characters_max=10)
+    assert list(texts) == ["42"]
+
+
 def test_streamed_pieces_add_up_to_the_decoded_text() -> None:
     codec = make_codec()
     generator = random.Random(0)

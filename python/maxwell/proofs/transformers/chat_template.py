@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 CPU_S: Final = 3
-"""CPU time for one rendering. Published templates take less than 0.2 s, including start-up."""
+"""CPU time for one rendering, after start-up. Published templates take less than 0.2 s."""
 MEMORY_BYTES: Final = 512 << 20
 TIMEOUT_S: Final = 120
 """Wall-clock limit, for a child process that is stopped or starved."""

@@ -12,6 +12,7 @@ import resource
 import sys
 import time
 from datetime import datetime
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -91,9 +92,10 @@ def main() -> None:
     request = json.loads(sys.stdin.buffer.read())
     sys.path[:] = request["path"]
     _lower_limit(resource.RLIMIT_CORE, 0)
-    _lower_limit(resource.RLIMIT_CPU, request["cpu_s"])
     _lower_limit(resource.RLIMIT_AS, request["memory_bytes"])
     try:
+        import_module("jinja2.sandbox")  # On a slow machine, start-up alone could reach the limit.
+        _lower_limit(resource.RLIMIT_CPU, request["cpu_s"] + round(time.process_time()))
         template = _compile(request["template"])
         started, characters = time.process_time(), 0
         for messages in request["conversations"]:
