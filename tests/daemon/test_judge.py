@@ -189,3 +189,12 @@ def test_restart_repeats_only_the_judge(tmp_path, project, number):
         assert [task.result.cause for task in batch.tasks()] == ["", "wrong_answer"]
     assert sorted((project / "ran").read_text().split()) == ["41", "42"]
     assert_audit_passes(node)
+
+
+def test_judge_does_not_repeat_the_warnings_of_its_job(node, project):
+    flags = ["--name", "silent", "--spend-max", "1USD", "--env", "OPENAI_API_KEY=unused"]
+    flags += ["--node", node.state, "--judge", "true", "--wait"]
+    done = maxwell("submit", *flags, "--", "true", cwd=project)
+    assert done.code == 0, done.err
+    (warning,) = node.client.process("silent").wait().warnings
+    assert "gateway" in warning

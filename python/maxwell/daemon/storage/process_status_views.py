@@ -119,7 +119,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         paused_by_user=entry.is_paused_by_user,
         pause_reserve_credits=entry.funds.pause_reserve_credits,
         limit_reached=entry.limit_reached,
-        warnings=tuple(entry.warnings),
+        warnings=entry.distinct_warnings,
         fleet_warnings=entry.fleet_warnings,
         directory_id=config.directory_id,
     )
