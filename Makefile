@@ -3,6 +3,10 @@
 #   make lint   run lints, check types   make docs   build the HTML documentation
 #   make dist   build packages in dist/  make help   list all targets
 
+ifneq ($(shell uname -s),Linux)
+$(error Maxwell runs only on Linux. Use a Linux VM or WSL 2, or a key from `maxwell grant env` on a remote node; see docs/getting-started.md)
+endif
+
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -328,7 +332,7 @@ test-verifier: $(DEV_STAMP) $(NATIVE_STAMP) test-verifier-setup ## Tests the ver
 	$(PY) -m pytest -m 'slow or extended' tests/verifier --ignore tests/verifier/test_published_model.py
 
 .PHONY: test-install
-test-install: $(DEV_STAMP) build dist test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
+test-install: $(DEV_STAMP) build dist-native test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 3 --dist loadgroup \
 		tests/cli/test_installed.py
 
@@ -384,6 +388,13 @@ test-one-framework: $(DEV_STAMP) build $(ONE_FRAMEWORK_STAMP) ## Runs only the O
 	@.ci/system-packages ip
 	$(call pytest_offline,$(ONE_FRAMEWORK)) tests/frameworks/test_readme_command.py -k openai_agents
 
+.PHONY: test-arm64
+test-arm64: $(DEV_STAMP) build guests dist ## Tests the Arm64 wheel in an emulated system. PYTEST_ARGS='-k 16k' selects tests.
+	@.ci/system-packages qemu-system-aarch64 mkfs.ext4 zstd
+	@PYTHONPATH=tests $(PY) -m arm64.prepare
+	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 2 --dist loadgroup \
+		tests/arm64 $(PYTEST_ARGS)
+
 .PHONY: test-node-image
 test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the node image in QEMU and tests it: more than an hour. PYTEST_ARGS='-k boot' selects tests.
 	@.ci/system-packages faketime busybox mkfs.ext4
@@ -391,13 +402,14 @@ test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the 
 	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
 test-slow: test-verifier-setup
-test-slow: $(DEV_STAMP) build dist guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
+test-slow: $(DEV_STAMP) build dist-native guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
 	@PYTHONPATH=tests $(PY) -m cluster.old_release
 	@$(PY) tests/vm/nested/prepare.py kvm
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
-	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image
+	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image --ignore tests/arm64
+	@$(MAKE) --no-print-directory test-arm64
 	@$(MAKE) --no-print-directory test-node-image
 	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
@@ -475,16 +487,19 @@ docs: $(LINT_STAMP) ## Builds the documentation into docs/_build/html; warnings 
 picture: $(NATIVE_STAMP) ## Plots a finished run for the manual: RUN=runs/fleet-1.
 	$(DOCGEN).draw_run $(RUN)
 
-.PHONY: dist wheel
-dist: wheel ## Builds the wheel and the source archive into dist/.
+OTHER_MACHINE := $(filter-out $(shell uname -m),x86_64 aarch64)
+.PHONY: dist dist-native wheel
+dist: dist-native ## Builds the x86-64 and Arm64 wheels and the source archive into dist/.
+	@for machine in $(OTHER_MACHINE); do \
+		PATH="$(CURDIR)/$(BIN):$$PATH" tools/cross-wheel "$$machine" dist/*.tar.gz; done
+
+dist-native: wheel
 	@PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=tools $(PY) -Bc 'import build_backend; build_backend.build_sdist("dist")'
 
-wheel: $(COMPILER_STAMP) samples agent ## Builds only the manylinux_2_28 wheel, for Python 3.11 and later.
+wheel: $(COMPILER_STAMP) samples agent ## Builds only this architecture's manylinux_2_28 wheel, for Python 3.11 and later.
 	$(share_target_dir)
 	@rm -rf dist
-	@$(PY) tools/build_supervisor.py --static
-	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --release --locked --compatibility manylinux_2_28 --out dist \
-		-- -C linker='$(CURDIR)/tools/manylinux-cc'
+	PATH="$(CURDIR)/$(BIN):$$PATH" tools/manylinux-wheel dist
 
 .PHONY: clean
 clean: ## Removes build output, except Cargo's shared target directory.

@@ -14,6 +14,13 @@ import tarfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+if sys.platform != "linux":  # Checked first, because maturin is not installed there.
+    sys.exit(
+        "error: Maxwell runs only on Linux\n\n"
+        "hint: install it in a Linux VM or in WSL 2. A program on this machine can instead use\n"
+        "a key that `maxwell grant env` prints on a remote node."
+    )
+
 import maturin
 from maturin import (
     get_requires_for_build_sdist,

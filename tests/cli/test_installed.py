@@ -92,8 +92,8 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheel() -> Path:
-    """The wheel that `make dist` built."""
-    built = list((REPOSITORY / "dist").glob("*.whl"))
+    """This architecture's wheel."""
+    built = list((REPOSITORY / "dist").glob(f"*_{platform.machine()}.whl"))
     assert len(built) == 1, "run `make test-install`"
     return built[0]
 
@@ -178,8 +178,7 @@ def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
-    assert (AGENT in names) == IS_X86_64
-    assert SUPERVISOR in names
+    assert {AGENT, SUPERVISOR} <= names
     unwanted = {name for name in names if "test_" in name or name.endswith((".rs", ".c"))}
     assert unwanted == {"maxwell/engine/kernel/bpf/scheduler.bpf.c"}  # The object's GPL source.
 
@@ -194,8 +193,9 @@ def test_native_module_needs_only_glibc_2_28(wheel: Path, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"])
-def test_every_dependency_has_a_wheel(version: str) -> None:
-    target = f"{platform.machine()}-manylinux_2_28"
+@pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
+def test_every_dependency_has_a_wheel(version: str, machine: str) -> None:
+    target = f"{machine}-manylinux_2_28"
     resolve = [UV, "pip", "compile", "--quiet", "--all-extras", *ONLY_BINARY, "pyproject.toml"]
     resolve += ["--python-version", version, "--python-platform", target]
     resolved = subprocess.check_output(resolve, cwd=REPOSITORY, env=UV_ENVIRON, text=True)
@@ -219,7 +219,7 @@ def test_sdist_has_all_sources_and_no_build_output(tmp_path: Path) -> None:
     # The agent compiles from the unpacked archive only if its workspace matches Cargo.lock.
     (source,) = (tmp_path / "unpacked").iterdir()
     subprocess.run([sys.executable, source / "tools/build_agent.py"], check=True)
-    assert (source / "python" / AGENT).exists() == IS_X86_64
+    assert (source / "python" / AGENT).exists()
     subprocess.run([sys.executable, source / "tools/build_supervisor.py"], check=True)
     assert (source / "python" / SUPERVISOR).exists()
     assert not {f"python/{AGENT}", f"python/{SUPERVISOR}"} & names

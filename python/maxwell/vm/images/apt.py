@@ -48,8 +48,10 @@ class Apt:
     Sources, keys, pins, credentials and proxy settings are the system's.
     """
 
-    def __init__(self, directory: Path, sources: Path | str | None = None) -> None:
-        self._directory = directory
+    def __init__(
+        self, directory: Path, sources: Path | str | None = None, *, architecture: str = "amd64"
+    ) -> None:
+        self._directory, self._architecture = directory, architecture
         self.archives = directory / "archives"
         self._update_errors: list[str] = []
         for name in ("lists/partial", "archives/partial", "sources"):
@@ -64,8 +66,8 @@ class Apt:
             "Dir::Cache::pkgcache": "pkgcache.bin",
             "Dir::Cache::srcpkgcache": "",
             "Dir::Log": directory,
-            "APT::Architecture": "amd64",
-            "APT::Architectures": "amd64",
+            "APT::Architecture": architecture,
+            "APT::Architectures": architecture,
             "APT::Get::Remove": "false",
             "APT::Install-Recommends": "false",
             "APT::Install-Suggests": "false",
@@ -118,7 +120,7 @@ class Apt:
         sources = self._directory / f"{name}.list"
         options = f"[signed-by={_DEBIAN_KEYRING}] " if _DEBIAN_KEYRING.is_file() else ""
         sources.write_text("".join(f"deb {options}{entry}\n" for entry in entries))
-        apt = Apt(self._directory / name, sources)
+        apt = Apt(self._directory / name, sources, architecture=self._architecture)
         apt.update()
         return apt
 
