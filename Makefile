@@ -44,7 +44,7 @@ RUST_SOURCES := $(shell find $(filter-out crates/verifier,$(wildcard crates/*)) 
 
 .PHONY: help
 help: ## Lists the targets.
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)$$/  make \1|\2/' | column -t -s '|'
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)$$/  make \1|\2/' | column -t -s '|'
 
 # --- build ---------------------------------------------------------------------------------
 

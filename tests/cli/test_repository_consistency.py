@@ -69,7 +69,7 @@ def test_every_dependency_is_documented() -> None:
 def test_documented_make_targets_exist() -> None:
     makefile = (REPOSITORY / "Makefile").read_text()
     for document in ("README.md", "CONTRIBUTING.md", "SPECIFICATION.md"):
-        for target in re.findall(r"`make ([a-z-]+)", (REPOSITORY / document).read_text()):
+        for target in re.findall(r"`make ([a-z0-9-]+)", (REPOSITORY / document).read_text()):
             assert re.search(rf"^{target}:", makefile, re.MULTILINE), (document, target)
 
 
