@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -84,8 +85,11 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
     with started("run", "--budget", "1kJ", "--", *argv, cwd=tmp_path, env=environment) as child:
         tree, watchdog, supervisor = wait_for_tree(child, tmp_path)
         pids = {"maxwell": child.pid, "watchdog": watchdog, "supervisor": supervisor}
-        for name in victims.split():
-            os.kill(pids[name], signal.SIGKILL)
+        first, *others = victims.split()
+        os.kill(pids[first], signal.SIGKILL)
+        for name in others:
+            with suppress(ProcessLookupError):  # The first death may already have ended it.
+                os.kill(pids[name], signal.SIGKILL)
         await_true("the tree has exited", lambda: not any(map(is_running, tree)))
         await_true(
             "its supervisors are gone", lambda: not any(map(is_running, (watchdog, supervisor)))
