@@ -636,7 +636,9 @@ def transformer_verify_reply(
 def transformer_verify_embedding(
     header: bytes, proof: bytes, *, tokens: list[int], output: list[int], context: bytes
 ) -> None: ...
-def digest_prefixes(settings: bytes, data: bytes, start: int, sizes: list[int]) -> list[str]:
+def digest_prefixes(
+    key: list[int], settings: bytes, data: bytes, start: int, sizes: list[int]
+) -> list[str]:
     """Hashes `settings` with `data[start : start + size]`, for each of the ascending `sizes`."""
 
 def outline_history(

@@ -1,18 +1,23 @@
 //! Hashes the beginnings of a request's history.
 
+use highway::{HighwayHash, HighwayHasher, Key};
+
 /// Returns a digest of `settings` and `text[..end]` for each of `ends`.
 ///
-/// A job must not be able to find a collision, which would lower its reservation. BLAKE3 is several
-/// times as fast as SHA-256. Returns `None` unless `ends` ascend and are within `text`.
+/// A job must not be able to find a collision, which would lower its reservation, so it must learn
+/// neither `key` nor a digest. A keyed hash is several times as fast as BLAKE3 on a long history.
+/// Returns `None` unless `ends` ascend and are within `text`.
 #[must_use]
-pub fn digests(settings: &[u8], text: &[u8], ends: &[usize]) -> Option<Vec<String>> {
-    // As a key, the settings leave the text aligned to the chunks that are hashed in parallel.
-    let mut hasher = blake3::Hasher::new_keyed(blake3::hash(settings).as_bytes());
+pub fn digests(key: [u64; 4], settings: &[u8], text: &[u8], ends: &[usize]) -> Option<Vec<String>> {
+    let mut hasher = HighwayHasher::new(Key(key));
+    hasher.append(&settings.len().to_le_bytes());
+    hasher.append(settings);
     let mut start = 0;
     let digest = |&end: &usize| {
-        hasher.update(text.get(start..end)?);
+        hasher.append(text.get(start..end)?);
         start = end;
-        Some(hasher.finalize().to_hex().to_string())
+        let [low, high] = hasher.clone().finalize128();
+        Some(format!("{high:016x}{low:016x}"))
     };
     ends.iter().map(digest).collect()
 }

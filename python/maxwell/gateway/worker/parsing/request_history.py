@@ -6,6 +6,7 @@ read it differently from the gateway.
 
 from __future__ import annotations
 
+import secrets
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import Json
 
 _SCANNED_COMPLEXITY_MAX: Final = 10 * INLINE_COMPLEXITY_MAX
+DIGEST_KEY: Final = [secrets.randbits(64) for _ in range(4)]
+"""Known only to this worker and its children. Digests must not leave them either."""
 _SEARCHED_BYTES: Final = 64
 """Preparing a search for a long text takes longer than decoding it."""
 
@@ -65,7 +68,7 @@ class EncodedHistory:
         """Hashes `settings` with the text of the first messages, for each number of them."""
         start = self._bounds[0]
         sizes = [self._bounds[2 * length - 1] - start for length in lengths]
-        return digest_prefixes(settings, self._request, start, sizes)
+        return digest_prefixes(DIGEST_KEY, settings, self._request, start, sizes)
 
     def message(self, index: int) -> object:
         """Decodes one message. Returns None once a large history's have cost too much."""

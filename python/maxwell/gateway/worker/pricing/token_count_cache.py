@@ -10,6 +10,7 @@ import msgspec
 
 from maxwell._native import digest_prefixes
 from maxwell.gateway.worker.parsing.json_values import as_list
+from maxwell.gateway.worker.parsing.request_history import DIGEST_KEY
 
 if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
@@ -62,7 +63,7 @@ def prefix_digests(
         spans = pairwise([0, *lengths])
         parts = [msgspec.json.encode(messages[start:end])[1:-1] for start, end in spans]
         sizes = [size + commas for commas, size in enumerate(accumulate(map(len, parts)))]
-        digests = digest_prefixes(encoded, b",".join(parts), 0, sizes)
+        digests = digest_prefixes(DIGEST_KEY, encoded, b",".join(parts), 0, sizes)
     else:
         digests = request.history.digests(encoded, lengths)
     return list(zip(digests, lengths, strict=True))[::-1]
