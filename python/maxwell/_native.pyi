@@ -690,7 +690,7 @@ class TextRelay:
     """Sends the events that match a template to a client, in HTTP's chunked coding.
 
     Args:
-        send: the method of the client's non-blocking socket.
+        client: the descriptor of the client's socket. Call `disconnect` before closing it.
         digest: gets the forwarded events, many at a time, as one event with all of their text.
         is_chunked: whether the provider's data is in that coding too.
     """
@@ -698,7 +698,7 @@ class TextRelay:
     def __new__(
         cls,
         template: EventTemplate,
-        send: Callable[[bytes], int],
+        client: int,
         digest: Callable[[bytes], None],
         is_chunked: bool,
     ) -> TextRelay: ...
@@ -707,6 +707,9 @@ class TextRelay:
     @property
     def unsent(self) -> bytes | None:
         """The bytes that the client's socket did not take."""
+
+    def disconnect(self) -> None:
+        """Makes the relay decline all further data."""
 
     def flush(self) -> None:
         """Passes the remaining events to `digest`."""
@@ -749,14 +752,21 @@ class SocketReader:
 
 @final
 class StreamRounds:
-    """A set of sockets. Its descriptor is readable when one is. Remove each before closing it."""
+    """Reads a set of sockets in rounds. Remove each before closing it.
 
-    def __new__(cls) -> StreamRounds: ...
+    Args:
+        streams_min: fewer sockets are read as soon as they have data.
+        period_s: how often more are read, unless that takes over half of the time.
+    """
+
+    def __new__(cls, streams_min: int, period_s: float) -> StreamRounds: ...
     def add(self, reader: SocketReader) -> None: ...
     def remove(self, descriptor: int) -> None: ...
-    def fileno(self) -> int: ...
-    def run_round(self) -> tuple[int, list[tuple[int, tuple[bytes | None, bool]]]]:
-        """Reads the readable sockets, and returns their number.
+    def run(
+        self, selector: int, timeout_s: float
+    ) -> tuple[bool, float, list[tuple[int, tuple[bytes | None, bool]]]]:
+        """Runs rounds until the caller must act, or the time is up.
 
-        The second value pairs descriptors with the results of `SocketReader.read` other than None.
+        Returns whether the descriptor `selector` may be readable, the time spent asleep, and
+        descriptors paired with the results of `SocketReader.read` other than None.
         """

@@ -9,6 +9,7 @@ import random
 import socket
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from unittest.mock import patch
 
 import pytest
 from multidict import CIMultiDict
@@ -16,11 +17,12 @@ from yarl import URL
 
 from maxwell._native import EventTemplate, TextRelay
 from maxwell.gateway.shared.environment import variables
-from maxwell.gateway.worker.http_client import connection, pacing
+from maxwell.gateway.worker.http_client import connection
 from maxwell.gateway.worker.http_client.dial import Dialer
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.http_client.tls import TlsSession
+from maxwell.gateway.worker.serving import load_meter
 from maxwell.gateway.worker.serving.connections import DescriptorPool
 from maxwell.gateway.worker.serving.http_helpers import find_proxy
 from maxwell.util.fdio import wait_readable
@@ -39,12 +41,11 @@ async def copy(reader, writer):
 
 
 class Rig:
-    def __init__(self, stack, server_tls, authority):
+    def __init__(self, stack, server_tls, authority, poller):
         self.stack, self.requests, self.writers = stack, [], []
         self.server_tls, self.authority = server_tls, authority
         self.trusted = ssl.create_default_context(cafile=authority)
         self.descriptors = DescriptorPool()
-        poller = stack.enter_context(closing(pacing.StreamPoller()))
         pool = UpstreamPool(lambda: self.trusted, self.descriptors, poller, IdleLimits())
         self.pool = stack.enter_context(closing(pool))
 
@@ -97,16 +98,22 @@ def rig(tmp_path_factory):
     server_tls = server_tls_context(directory, "localhost")
 
     @asynccontextmanager
-    async def opened():
+    async def opened(poller):
         async with AsyncExitStack() as stack:
-            yield Rig(stack, server_tls, directory / "own.pem")
+            yield Rig(stack, server_tls, directory / "own.pem", poller)
 
     def run(scenario):
+        meter = load_meter.LoadMeter()
+
         async def main():
-            async with opened() as one, asyncio.timeout(HANG_S):
+            async with opened(meter.streams) as one, asyncio.timeout(HANG_S):
                 await scenario(one)
 
-        asyncio.run(main())
+        with (
+            patch.object(load_meter, "_POLL_INTERVAL_S", 0),  # Reads then follow the script.
+            asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(meter)) as runner,
+        ):
+            runner.run(main())
 
     return run
 
@@ -368,22 +375,25 @@ class FlakyClient:
     def __init__(self, rng):
         self.rng, self.written, self.digested, self.text_bytes = rng, b"", [], 0
         self.is_between_events = True
-
-    def send(self, data):
-        size = self.rng.choice([0, 3, *[len(data)] * 8])
-        if not size:
-            raise BlockingIOError
-        self.written += data[:size]
-        return size
+        self.stalls = 0
 
     def open(self, *, is_chunked):
+        if not self.is_between_events:
+            return None
+        self.near, self.far = socket.socketpair()
+        self.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+        with suppress(BlockingIOError):
+            for _ in range(self.rng.choice([0, 0, 5, 100])):
+                self.near.send(b"\0", socket.MSG_DONTWAIT)
         template = EventTemplate([b'"', b'"\n\n'], [b'"', b'"\n\n'], "t")
-        relay = TextRelay(template, self.send, self.digested.append, is_chunked)
-        return relay if self.is_between_events else None
+        return TextRelay(template, self.near.fileno(), self.digested.append, is_chunked)
 
     def close(self, relay):
         relay.flush()
-        self.written += relay.unsent or b""
+        self.near.close()
+        with self.far, self.far.makefile("rb") as sent:
+            self.written += sent.read().lstrip(b"\0") + (relay.unsent or b"")
+        self.stalls += bool(relay.unsent)
         self.text_bytes += relay.text_bytes
 
 
@@ -428,6 +438,7 @@ def test_relay_keeps_a_stream_whole_wherever_it_is_cut(rig, scheme, is_chunked):
         digested = b"".join(client.digested)
         assert digested.translate(None, b'"\n') == received.translate(None, b'"\n')
         assert client.text_bytes == sum(9 for event in events if event not in yielded) > 0
+        assert client.stalls
 
 
 def test_many_paced_streams_keep_their_order(rig):
@@ -447,6 +458,27 @@ def test_many_paced_streams_keep_their_order(rig):
         assert r.descriptors.free == free - 20
         r.pool.close()
         assert r.descriptors.free == free
+
+
+@pytest.mark.parametrize("size_bytes", [10, 100_000])
+def test_paced_stream_is_read_to_its_end_after_its_last_data_has_arrived(rig, size_bytes):
+    @rig
+    async def _(r):
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.setblocking(False)
+            url = URL(f"http://127.0.0.1:{listener.getsockname()[1]}")
+            sending = asyncio.create_task(r.send(url))
+            provider, _ = await (loop := asyncio.get_running_loop()).sock_accept(listener)
+        with provider:
+            await loop.sock_recv(provider, 4_096)
+            length = b"Content-Length: %d\r\n" % size_bytes * (size_bytes > 10)
+            provider.send(b"HTTP/1.1 200 OK\r\n%b\r\n" % length)
+            with closing(await sending) as response:
+                response.pace()
+                await loop.sock_sendall(provider, bytes(size_bytes))
+                if not length:
+                    provider.shutdown(socket.SHUT_WR)
+                assert sum([len(chunk) async for chunk in response.chunks()]) == size_bytes
 
 
 @pytest.mark.parametrize("value", [b"a\r\n b", b"a\r\n\tb", b"a\x01b", b"a\x7fb"])

@@ -1,5 +1,6 @@
 //! Bindings for the model gateway's scanners.
 
+use std::os::fd::RawFd;
 use std::time::Instant;
 
 use maxwell_gateway::event_template::{self, Gap, Literal};
@@ -7,6 +8,9 @@ use maxwell_gateway::{history, http_chunks};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use rustix::net::{SendFlags, send};
+
+use crate::provider_reader::borrow_descriptor;
 
 pub(crate) type Bytes<'py> = Bound<'py, PyBytes>;
 type Outline<'py> = (Bound<'py, PyBytes>, Vec<(usize, bool)>, usize, usize, usize);
@@ -69,7 +73,7 @@ impl EventTemplate {
 #[pyclass(module = "maxwell._native")]
 pub(crate) struct TextRelay {
     template: Py<EventTemplate>,
-    send: Py<PyAny>,
+    client: Option<RawFd>,
     digest: Py<PyAny>,
     is_chunked: bool,
     undigested: Vec<Vec<u8>>,
@@ -87,14 +91,14 @@ impl TextRelay {
     #[new]
     fn new(
         template: Py<EventTemplate>,
-        send: Py<PyAny>,
+        client: RawFd,
         digest: Py<PyAny>,
         is_chunked: bool,
     ) -> Self {
         let (undigested, heard_at) = (Vec::new(), Instant::now());
         Self {
             template,
-            send,
+            client: Some(client),
             digest,
             is_chunked,
             undigested,
@@ -102,6 +106,10 @@ impl TextRelay {
             text_bytes: 0,
             unsent: None,
         }
+    }
+
+    fn disconnect(&mut self) {
+        self.client = None;
     }
 
     fn flush(&mut self, py: Python<'_>) -> PyResult<()> {
@@ -122,6 +130,7 @@ impl TextRelay {
     /// Takes all of `data` or none. If the relay must end, returns what it has not taken.
     pub(crate) fn forward<'py>(&mut self, data: Bytes<'py>) -> Option<Bytes<'py>> {
         let (py, bytes) = (data.py(), data.as_bytes());
+        let Some(client) = self.client else { return Some(data) };
         let content = if self.is_chunked { http_chunks::decode(bytes) } else { Some(bytes.into()) };
         let Some(content) = content else { return Some(data) };
         let run = self.template.get().0.match_run(&content);
@@ -133,8 +142,8 @@ impl TextRelay {
         self.template.get().0.collect(&content, &mut self.undigested);
         let chunk = http_chunks::encode(&run.forwarded);
         // The caller meets any error again when it writes `unsent`.
-        let sent = self.send.call1(py, (PyBytes::new(py, &chunk),));
-        let sent_bytes = sent.and_then(|count| count.extract(py)).unwrap_or(0);
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        let sent_bytes = send(borrow_descriptor(&client), &chunk, flags).unwrap_or(0);
         if sent_bytes < chunk.len() {
             self.unsent = Some(PyBytes::new(py, &chunk[sent_bytes..]).unbind());
             return Some(PyBytes::new(py, b""));

@@ -13,7 +13,7 @@ use crate::gateway::{Bytes, TextRelay};
 import_exception!(ssl, SSLWantReadError);
 
 const RECORD_BYTES: usize = 1 << 14;
-const READ_BYTES: usize = 1 << 16;
+pub(crate) const READ_BYTES: usize = 1 << 16;
 
 thread_local! {
     static BUFFER: std::cell::RefCell<Vec<u8>> = vec![0; READ_BYTES].into();

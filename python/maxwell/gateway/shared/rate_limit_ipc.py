@@ -106,6 +106,11 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     dimension: int | None = None
     doubt: Doubt | None = None
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether less than half of a limit remains, so that the scheduler must know at once."""
+        return any(2 * count.remaining < count.limit for count in self.counts)
+
     def is_final(self, lasting: tuple[Doubt, ...]) -> bool:
         """Returns whether a doubtful refusal has proved permanent; see `Clearance.lasting`."""
         return self.doubt is not None and (self.doubt in lasting or "size" in lasting)

@@ -6,8 +6,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.serving.connections import connection_of
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -31,12 +29,28 @@ def can_cancel(upstream: Upstream, parsed: ModelRequest) -> bool:
     return upstream.stops_billing and not has_fees
 
 
-async def close_when_abandoned(request: Request, reply: Response, reader: StreamReader) -> None:
+class StreamCanceller:
     """Closes the provider's stream after the client's, unless only its usage remains."""
-    await connection_of(request).lost.wait()
-    await asyncio.sleep(_LAST_EVENTS_S)
-    if not reader.state.finished:
-        reply.close()
+
+    def __init__(self, request: Request, reply: Response, reader: StreamReader) -> None:
+        self._connection, self._reply, self._reader = request.writer, reply, reader
+        self._timer: asyncio.TimerHandle | None = None
+        self._connection.on_lost.append(self._close_later)
+        if self._connection.transport is None:
+            self._close_later()
+
+    def cancel(self) -> None:
+        """Stops watching the client."""
+        self._connection.on_lost.remove(self._close_later)
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _close_later(self) -> None:
+        self._timer = self._connection.loop.call_later(_LAST_EVENTS_S, self._close)
+
+    def _close(self) -> None:
+        if not self._reader.state.finished:
+            self._reply.close()
 
 
 class AbandonedTimeout:

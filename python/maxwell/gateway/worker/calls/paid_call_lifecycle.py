@@ -14,8 +14,8 @@ from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
 from maxwell.gateway.worker.calls.abandoned_calls import (
     AbandonedTimeout,
+    StreamCanceller,
     can_cancel,
-    close_when_abandoned,
 )
 from maxwell.gateway.worker.calls.call_demand import DemandEstimate
 from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
@@ -357,7 +357,7 @@ class Call:
         reader = StreamReader(self._api, self._parsed, reply.content_type, output, redactor)
         canceller = None
         if can_cancel(self._upstream, self._parsed):
-            canceller = asyncio.create_task(close_when_abandoned(self._request, reply, reader))
+            canceller = StreamCanceller(self._request, reply, reader)
         try:
             with self._timeout():
                 await self._relay_events(reply, client, reader)
@@ -439,12 +439,8 @@ class Call:
         await client.fail(await self._begin_stream(client))
 
     def _report_answer(self) -> None:
-        answer = self._answer
-        if answer is not None and (
-            self._wait.clearance.is_contended
-            or not self._wait.clearance.retried
-            or any(2 * count.remaining < count.limit for count in answer.counts)
-        ):
+        answer, clearance = self._answer, self._wait.clearance
+        if answer and (clearance.is_contended or not clearance.retried or answer.is_scarce):
             self._answer = None
             self._budget_client.answered(self._reserved.number, answer)
 

@@ -8,6 +8,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.billing_ipc import Silent
+from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -47,5 +48,5 @@ class StalledStreams:
             self._report(Silent(model, ceil(silent_s)) if is_stalled else Silent())
         self._is_reported, self._timer = is_stalled, None
         if self._models:
-            delay_s = STALLED_S / _CHECKS_PER_STALL
+            delay_s = until_tick_s(STALLED_S / _CHECKS_PER_STALL)
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._check)

@@ -37,13 +37,16 @@ class TextShortcut:
         """Returns a relay, if the stream is within a text and the client keeps up."""
         template, client = self._reader.template, self._client
         if template is not None and self._is_released() and client.takes_raw_chunks:
-            send = client.connection.socket.send
-            self._output.relay = TextRelay(template, send, self._reader.add_undecoded, is_chunked)
+            descriptor, digest = client.connection.socket.fileno(), self._reader.add_undecoded
+            relay = self._output.relay = TextRelay(template, descriptor, digest, is_chunked)
+            # Another client may get the descriptor's number next.
+            client.connection.on_lost.insert(0, relay.disconnect)
         return self._output.relay
 
     def close(self, relay: TextRelay, /) -> None:
         """Accounts for what the relay has forwarded."""
         self._output.relay = None
+        self._client.connection.on_lost.remove(relay.disconnect)
         self._output.add_similar(relay.text_bytes, relay.silent_s())
         relay.flush()
         if relay.unsent:

@@ -12,10 +12,9 @@ if TYPE_CHECKING:
 
 _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
-_PERIOD_S: Final = 0.021
-"""How often more streams are read, unless that takes over half of the time. A chunk may be delayed
-by 25 ms.
-"""
+_PERIOD_S: Final = 0.023
+"""How often more streams are read. A chunk may be delayed by 25 ms."""
+_WAIT_S_MAX: Final = 60.0
 _Deliver: TypeAlias = "Callable[[bytes | None, bool], None]"
 
 
@@ -23,15 +22,15 @@ class StreamPoller:
     """Reads streaming sockets in rounds. Only the data that no relay takes reaches Python.
 
     Past capacity, rounds become rarer. Each stream then gets its chunks merged, which costs less,
-    and new calls still start.
+    and new calls still start. While there are streams, the loop's selector must wait with `run`.
     """
 
     def __init__(self) -> None:
-        self.loop: Final = asyncio.get_running_loop()
-        self._rounds = StreamRounds()
+        self._rounds = StreamRounds(_STREAMS_MIN, _PERIOD_S)
         self._receivers: dict[int, _Deliver] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self.loop.add_reader(self._rounds.fileno(), self._run_round)
+
+    def __len__(self) -> int:
+        return len(self._receivers)
 
     def add(self, descriptor: int, reader: SocketReader, deliver: _Deliver) -> None:
         """Reads a socket in each round in which it is readable."""
@@ -43,26 +42,17 @@ class StreamPoller:
         self._rounds.remove(descriptor)
         del self._receivers[descriptor]
 
-    def close(self) -> None:
-        """Stops reading. Remove the sockets first."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self.loop.remove_reader(self._rounds.fileno())
+    def run(self, selector: int, timeout_s: float | None) -> tuple[bool, float]:
+        """Reads streams until the event loop may have work.
 
-    def _run_round(self) -> None:
-        loop, rounds = self.loop, self._rounds
-        started_at = loop.time()
-        read_count, deliveries = rounds.run_round()
+        Returns whether the descriptor `selector` may be readable, and the time spent asleep.
+        """
+        timeout_s = _WAIT_S_MAX if timeout_s is None else timeout_s
+        has_events, slept_s, deliveries = self._rounds.run(selector, timeout_s)
         for descriptor, delivery in deliveries:
             try:
                 self._receivers[descriptor](*delivery)
             except Exception as error:  # A bug must not cost the other streams their data.
-                loop.call_exception_handler({"message": "a stream failed", "exception": error})
-        if read_count and len(self._receivers) >= _STREAMS_MIN:
-            if self._timer is None:
-                loop.remove_reader(rounds.fileno())
-            spent_s = loop.time() - started_at
-            self._timer = loop.call_later(max(_PERIOD_S - spent_s, spent_s), self._run_round)
-        elif self._timer is not None:
-            self._timer = None
-            loop.add_reader(rounds.fileno(), self._run_round)
+                context = {"message": "a stream failed", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+        return has_events, slept_s

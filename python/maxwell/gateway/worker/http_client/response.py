@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import time
 from typing import TYPE_CHECKING, Final, Protocol
@@ -14,7 +15,6 @@ from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, Pr
 from maxwell.gateway.worker.parsing.content_encoding import BodyDecoder
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import AsyncIterator, Callable
 
     from maxwell._native import TextRelay
@@ -58,7 +58,7 @@ class Response:
         poller: StreamPoller,
         release: Callable[[ProviderConnection, str], object],
     ) -> None:
-        self._loop = poller.loop
+        self._loop = asyncio.get_running_loop()
         self._connection: ProviderConnection | None = None
         self._timeout_s = timeout_s
         self._heard_at = 0.0

@@ -22,7 +22,9 @@ class TlsSession:
 
     def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        # `SSLObject` only wraps the methods of this one, at a Python frame for each record.
+        self._tls: ssl.SSLObject = getattr(tls, "_sslobj", tls)
         self.reader: Final = TlsReader(self._incoming, self._tls.read)
 
     @property

@@ -31,7 +31,7 @@ from maxwell.gateway.worker.pricing.published_rates import most_expensive_model
 from maxwell.gateway.worker.pricing.token_count_cache import TokenHistory
 from maxwell.gateway.worker.providers import aws_signing
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
-from maxwell.gateway.worker.serving.http_helpers import find_proxy, read_response, upstream_headers
+from maxwell.gateway.worker.serving.http_helpers import read_response, upstream_headers
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Provider
@@ -131,9 +131,10 @@ class Upstream:
         pool: UpstreamPool,
         tariff: Tariff,
         read_timeout_s: float,
+        proxy: str | None = None,
     ) -> None:
         self._provider = provider
-        self._proxy = find_proxy(provider.address)
+        self._proxy = proxy
         self._pool = pool
         self._tariff = tariff
         self._facts: dict[str, ModelFacts] = {}

@@ -70,6 +70,7 @@ class Shared(NamedTuple):
     buffers: BufferPool
     descriptors: DescriptorPool
     turns: Turns
+    find_proxy: Callable[[str], str | None]
 
 
 class JobServer:
@@ -91,6 +92,7 @@ class JobServer:
         # A hostile request could leave a connection in a state that exposes the next one.
         is_trusted = not (setup.is_confined or setup.object_owner)
         self._tls_pool = shared.tls_pool if is_trusted else self._pool
+        self._find_proxy = shared.find_proxy
         self._settings = SettingsCache()
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
@@ -247,8 +249,9 @@ class JobServer:
         if name not in self._upstreams:
             # A plain connection is cheap, and an idle one can occupy a local server's only thread.
             pool = self._tls_pool if provider.address.startswith("https:") else self._pool
+            proxy = self._find_proxy(provider.address)
             self._upstreams[name] = Upstream(
-                name, provider, pool, self._tariff, self._setup.read_timeout_s
+                name, provider, pool, self._tariff, self._setup.read_timeout_s, proxy
             )
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].stops_billing = name in self._setup.cancelling

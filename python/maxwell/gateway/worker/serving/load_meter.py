@@ -6,6 +6,8 @@ import selectors
 import time
 from typing import TYPE_CHECKING, Final
 
+from maxwell.gateway.worker.http_client.pacing import StreamPoller
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -20,12 +22,14 @@ class LoadMeter(selectors.EpollSelector):
     It has no timer, so an idle worker reports nothing.
 
     Attributes:
+        streams: reads streams while the loop waits.
         on_window: gets the percentage of each window, which lasts at least `WINDOW_S`.
         idle_count: how often the loop has had nothing left to run.
     """
 
     def __init__(self) -> None:
         super().__init__()
+        self.streams: Final = StreamPoller()
         self.on_window: Callable[[int], None] = lambda _: None
         self._opened_at = self._woken_at = self._polled_at = time.monotonic()
         self._busy_s = 0.0
@@ -40,6 +44,10 @@ class LoadMeter(selectors.EpollSelector):
             self.on_window(round(100 * self._busy_s / window_s))
             self._opened_at, self._busy_s = now, 0.0
         self.idle_count += timeout != 0
+        if self.streams:
+            has_events, slept_s = self.streams.run(self.fileno(), timeout)
+            self._woken_at, self._polled_at = now + slept_s, time.monotonic()
+            return super().select(0) if has_events else []
         ready = super().select(timeout)
         self._woken_at = self._polled_at = now if timeout == 0 else time.monotonic()
         return ready

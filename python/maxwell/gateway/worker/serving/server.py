@@ -11,7 +11,7 @@ import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,7 +26,6 @@ from maxwell.gateway.shared.billing_ipc import (
 )
 from maxwell.gateway.shared.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
-from maxwell.gateway.worker.http_client.pacing import StreamPoller
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
@@ -37,7 +36,7 @@ from maxwell.gateway.worker.serving.connections import (
     connection_of,
 )
 from maxwell.gateway.worker.serving.control_channel import ControlChannel
-from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, refusal_response
+from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, find_proxy, refusal_response
 from maxwell.gateway.worker.serving.job_limits import BufferPool
 from maxwell.gateway.worker.serving.job_server import JobServer, Shared, invalid_key
 from maxwell.gateway.worker.serving.load_meter import WINDOW_S, LoadMeter
@@ -63,11 +62,11 @@ class Server:
     def __init__(self, channel: ControlChannel, meter: LoadMeter) -> None:
         self._channel = channel
         self._meter = meter
-        self._poller = StreamPoller()
         tls, descriptors = cache(provider_context), DescriptorPool()
-        new_pool = partial(UpstreamPool, tls, descriptors, self._poller, IdleLimits())
+        new_pool = partial(UpstreamPool, tls, descriptors, meter.streams, IdleLimits())
         turns = Turns(lambda: meter.idle_count)
-        self._shared = Shared(new_pool, new_pool(), BufferPool(), descriptors, turns)
+        proxies = lru_cache(find_proxy)
+        self._shared = Shared(new_pool, new_pool(), BufferPool(), descriptors, turns, proxies)
         self._anonymous = ConnectionGroup(self._shared.descriptors, is_anonymous=True)
         self._jobs: dict[int, JobServer] = {}
         self._prefixes: dict[int, str] = {}
@@ -102,7 +101,6 @@ class Server:
                 self._close(number)
             await asyncio.gather(*self._closing, *filter(None, [self._loading]))
             self._shared.tls_pool.close()
-            self._poller.close()
 
     async def _listen(self, listener: socket.socket) -> None:
         # Clients of jobs that are not yet announced would displace each other from the group.
