@@ -3,7 +3,9 @@
 Of three default nodes, `a` has the account and is drained. The others run one batch with a dollar
 total, whose agents each call a mock provider about every 10 s. No job starts or ends during the
 measurement. CPU time is that of all of `a`'s processes, including what they use when idle. Writes
-are those of all nodes to the cluster's JetStream bucket, including heartbeats.
+are those of all nodes to the cluster's JetStream bucket, including heartbeats. The one write
+that reserves the credits for a job's restart belongs to its start, even if the account's income
+delays it.
 
 `python benches/remote_agents.py [--baseline CHECKOUT] [--smoke] [--agents N] [--seconds S]`
 """
@@ -19,11 +21,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import nats
+from msgspec.structs import replace
 
 from cluster_scale import wait_until
 from harness import emit, emit_machine, note
 from harness.crowd import Plan
-from maxwell.cluster.transport.jetstream import SUBJECTS
+from maxwell.cluster.core.row_versions import decode_job
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.transport.jetstream import BUCKET, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from node_loss import MAXWELL, NAMES, STEPS, Node
 from rate_limits import mock_and_crowd
@@ -33,6 +38,7 @@ if TYPE_CHECKING:
 
 CPU_TIMES_BASELINE: Final = 0.1
 WRITES_MAX: Final = 0.2
+START: Final = "start of a job"
 
 
 class Cost(NamedTuple):
@@ -53,13 +59,22 @@ def cpu_ms(pid: int) -> float:
 
 
 async def count_writes(url: str, duration_s: float) -> Counter[str]:
-    """Counts the writes to the bucket, by the kind of their key."""
-    writes = Counter[str]()
+    """Counts the writes to the bucket, by the kind of their key, or as `START`."""
+    writes, rows = Counter[str](), dict[str, JobRow]()
 
     async def count(message: Msg) -> None:
-        writes[message.subject.removeprefix(SUBJECTS).partition(".")[0]] += 1
+        key = message.subject.removeprefix(SUBJECTS)
+        kind, before = key.partition(".")[0], rows.pop(key, None)
+        if before and message.data and replace(decode_job(message.data), grants=()) == before:
+            kind = START
+        writes[kind] += 1
 
     async with await nats.connect(url) as client:
+        watcher = await (await client.jetstream().key_value(BUCKET)).watch("job.*")
+        while entry := await watcher.updates():
+            if entry.value and not (row := decode_job(entry.value)).grants:
+                rows[entry.key] = row
+        await watcher.stop()
         await client.subscribe(f"{SUBJECTS}>", cb=count)
         await asyncio.sleep(duration_s)
     return writes
@@ -101,7 +116,7 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
         pids = (crowd.directory / "ready").read_text().split()
         if len(pids) != count or not all(Path("/proc", pid).exists() for pid in pids):
             raise RuntimeError(f"an agent has ended:\n{home.run('why', 'agents')}")
-    return Cost(used_ms / calls, idle_ms / calls, writes.total() / calls)
+    return Cost(used_ms / calls, idle_ms / calls, (writes.total() - writes[START]) / calls)
 
 
 def main() -> None:
