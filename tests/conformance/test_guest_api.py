@@ -75,6 +75,29 @@ def test_job_reads_its_spending_and_changes_its_bid(mode, mode_name, confine):
     assert status["price_ppm"] >= 1_000_000
 
 
+ASKS_AFTER_EACH_CALL = """
+import json, os, socket, sys
+from workload import Workload
+
+workload = Workload(sys.argv[1])
+for _ in range(5):
+    with socket.socket(socket.AF_UNIX) as server:
+        server.connect(os.environ["MAXWELL_GUEST_API"])
+        workload.run(json.load(open("plan.json"))[0])
+        server.sendall(b"GET /v1/status HTTP/1.1\\r\\nHost: guest\\r\\n\\r\\n")
+        reply = server.makefile("rb").read().partition(b"\\r\\n\\r\\n")[2]
+    workload.log("guest", status=json.loads(reply))
+workload.exit(0)
+"""
+
+
+@only(*DAEMON_MODES)
+def test_spending_includes_the_call_that_has_just_returned(mode):
+    job = ScriptJob([one_cent_call()], spend_max="0.50USD", script=ASKS_AFTER_EACH_CALL)
+    spent = [event["status"]["spent_microusd"] for event in mode.run(job).run.events("guest")]
+    assert spent == [10_000, 20_000, 30_000, 40_000, 50_000]
+
+
 @only(*DAEMON_MODES)
 def test_job_cannot_lift_its_owners_pause(mode, tmp_path_factory):
     """The job lends a connection to the test, which stands for a request in flight."""

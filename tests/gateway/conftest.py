@@ -22,6 +22,7 @@ import pytest
 from maxwell.gateway.engine import handle
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
+from maxwell.gateway.shared.doorbell import Doorbell
 from maxwell.gateway.worker.serving.server import run
 from maxwell.records.model_bill import ModelBill
 from maxwell.util.fdio import wait_readable
@@ -39,8 +40,9 @@ class _Thread:
     pid = os.getpid()
 
     def __init__(self, descriptors: list[int]) -> None:
-        control, listener = (socket.socket(fileno=os.dup(number)) for number in descriptors)
-        self._thread = threading.Thread(target=run, args=(control, listener))
+        control, listener = (socket.socket(fileno=os.dup(number)) for number in descriptors[:2])
+        arguments = control, listener, Doorbell(*descriptors[2:])
+        self._thread = threading.Thread(target=run, args=arguments)
         self._thread.start()
 
     def kill(self) -> None:

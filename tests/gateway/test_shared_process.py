@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import json
 import os
 import signal
+import socket
 import subprocess
 from contextlib import closing
 
@@ -17,6 +19,7 @@ from maxwell.gateway.engine import handle
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.supervision import gateway_process
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
+from maxwell.gateway.worker.calls.text_shortcut import TextShortcut
 from maxwell.gateway.worker.http_client.connection import ProviderConnection
 from maxwell.gateway.worker.parsing import large_requests
 from maxwell.gateway.worker.serving import connections, job_limits
@@ -24,7 +27,9 @@ from maxwell.gateway.worker.serving.client_response import ClientResponse
 from maxwell.gateway.worker.serving.job_server import JobServer
 from maxwell.gateway.worker.serving.request_parser import Request
 from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.util.fdio import wait_readable
 from support.certificates import server_tls_context
+from support.program import HANG_S
 
 from .conftest import ThreadProcess
 from .engine import BODY, CHAT, HELD, costs, running
@@ -52,6 +57,59 @@ def test_key_selects_provider_credentials_tariff_and_budget(engine, provider, tm
     assert [seen.headers["Authorization"] for seen in provider.seen] == ["Bearer first"] * 2
     assert [seen.headers["Authorization"] for seen in other.seen] == ["Bearer second"]
     assert (costs(first), costs(second)) == ([(2, 2 * CHAT_MICROUSD)], [(1, 0)])
+
+
+def test_ordinary_settlement_wakes_only_an_engine_that_waits_for_it(engine):
+    connection = engine.hold(job := engine.job())
+    engine.process.poll()
+    engine.process.set_patient(True)
+    engine.provider.released.set()
+    connection.getresponse().read()
+    assert not wait_readable(engine.process, timeout_s=0)
+    engine.process.set_patient(False)
+    assert wait_readable(engine.process, timeout_s=0)
+    engine.process.poll()
+    assert costs(job) == [(1, CHAT_MICROUSD)]
+
+
+def test_failed_call_wakes_a_patient_engine(engine):
+    job, connection = engine.job(), engine.connect()
+    engine.process.set_patient(True)
+    body = BODY | {"messages": user_messages("status 400")}
+    connection.request("POST", CHAT, json.dumps(body), {"x-api-key": job.key})
+    while not job.bill():
+        assert wait_readable(engine.process, timeout_s=HANG_S)
+        engine.process.poll()
+
+
+def test_stream_never_reaches_the_next_owner_of_its_clients_descriptor(engine, monkeypatch):
+    relays, lost, (heir, heirs_client) = [], [], socket.socketpair()
+    shortcut_open = TextShortcut.open
+
+    def watched(shortcut, **options):
+        if (relay := shortcut_open(shortcut, **options)) is not None:
+            connection = shortcut._client.connection
+            relays.append(descriptor := connection.socket.fileno())
+            # The socket is closed right after `on_lost`. The duplicate then takes its number.
+            take = lambda: lost.append(fcntl.fcntl(heir, fcntl.F_DUPFD_CLOEXEC, descriptor))  # noqa: E731
+            connection.on_lost.append(lambda: connection.loop.call_soon(take))
+        return relay
+
+    monkeypatch.setattr(TextShortcut, "open", watched)
+    job, connection = engine.job(), engine.connect()
+    body = BODY | {"messages": user_messages("step"), "stream": True}
+    connection.request("POST", CHAT, json.dumps(body), {"x-api-key": job.key})
+    engine.provider.steps.release()
+    engine.until(lambda: relays)
+    connection.sock.shutdown(socket.SHUT_RDWR)
+    engine.until(lambda: lost)
+    engine.provider.steps.release(100)
+    engine.until(lambda: not job.in_flight)
+    for descriptor in (*lost, heir.detach()):
+        os.close(descriptor)
+    with heirs_client:
+        assert (lost, heirs_client.recv(100)) == (relays[:1], b"")
+    assert costs(job) == [(1, CHAT_MICROUSD)]
 
 
 def test_socket_accepts_only_its_jobs_keys(engine):

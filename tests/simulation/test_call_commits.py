@@ -61,6 +61,17 @@ async def test_settlements_share_a_commit(world, limit):
 
 
 @simulated
+async def test_call_that_waits_for_funds_starts_when_another_is_settled(world):
+    node, options = await payer(world, "daily", 1)
+    call = stated(900_000, duration_s=1.03)
+    batch = await batch_of(world, node, 5, call, **options)
+    await world.until(lambda: granted(batch), interval_s=0.001)
+    for count in range(2, 6):  # At different points of the epoch.
+        await asyncio.sleep(call.duration_s + 0.015)
+        assert len(granted(batch)) == count
+
+
+@simulated
 async def test_calls_that_can_start_together_share_a_commit(world):
     node, options = await payer(world, "daily", 1)
     await world.submit(node, "large", Script((stated(1_000_000),)), **options)

@@ -65,6 +65,9 @@ class DaemonLoop:
     def wait_s(self) -> float:
         """Returns how long the next step may wait for input."""
         self._was_idle = self.dispatcher.is_idle
+        if (calls := self.engine.model_calls) is not None:
+            is_eager = self._was_idle or calls.scheduler.awaits_settlements
+            calls.gateway_process.set_patient(not is_eager)
         self._needs_poll = self.dispatcher.batches.needs_poll
         if self._needs_poll:
             return 0
@@ -109,7 +112,7 @@ class DaemonLoop:
     def _serve_model_calls_alone(self) -> bool:
         """Serves the gateway and returns True, unless the step has other work as well.
 
-        Each model call wakes the loop twice, and polling everything would cost as much as the call.
+        Each model call wakes the loop, and polling everything would cost as much as the call.
         """
         calls = self.engine.model_calls
         if calls is None or self.engine.cell_pool.only_ready_fd != calls.poll_fd:
@@ -124,6 +127,8 @@ class DaemonLoop:
     def _serve_everything(self) -> bool:
         """Handles all input, and ends the epoch if it is over; returns whether it was."""
         engine, dispatcher = self.engine, self.dispatcher
+        if engine.model_calls is not None:  # Other input may follow from a settlement that waits.
+            engine.model_calls.gateway_process.catch_up()
         engine.handle_input()
         if not engine.cell_pool.has_open:
             raise InternalError("all worker processes have failed")

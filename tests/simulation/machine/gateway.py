@@ -23,7 +23,7 @@ class ScriptedGateway(GatewayProcess):
         super().__init__(node.clock)
         self._node = node
         self._call_ids = count(1)
-        self._unsent, self._sent, self._closing = {}, {}, {}
+        self._unsent, self._sent, self._closing, self._reserved = {}, {}, {}, {}
         self._declined = {}
         """How often, and when last, the provider has declined each unsent call."""
 
@@ -84,7 +84,7 @@ class ScriptedGateway(GatewayProcess):
             if retries < len(call.answers):
                 self._decline(message.id, pending, retries)
                 return
-            self._sent[message.id] = pending
+            self._sent[message.id], self._reserved[message.id] = pending, message.amount
             attempt.granted.append(message.amount)
             attempt.margin_microusd = message.amount.cost_microusd - call.price.cost_microusd
             self._node.on_call(attempt, call)
@@ -109,7 +109,8 @@ class ScriptedGateway(GatewayProcess):
             attempt.margin_microusd = 0
             record = replace(_RECORD, used=call.price, status=200, is_discarded=call.is_discarded)
             record = replace(record, input_tokens=INPUT_TOKENS, output_tokens=OUTPUT_TOKENS)
-            self._to_engine(number, Settle(id_, record, Answer("accepted")))
+            message = Settle(id_, record, Answer("accepted"))
+            self._to_engine(number, message, can_wait=message.can_wait(self._reserved.pop(id_)))
             attempt.on_reply(is_refused=False)
             self._close_if_settled(number)
 
@@ -117,8 +118,14 @@ class ScriptedGateway(GatewayProcess):
         if number in self._closing and all(job != number for job, *_ in self._sent.values()):
             self._to_engine(number, Closed(self._closing.pop(number)))
 
-    def _to_engine(self, number, message):
+    def set_patient(self, is_patient):
+        self._is_patient = is_patient
+        if self._ready and not is_patient:
+            self._node.wake(self.fileno())
+
+    def _to_engine(self, number, message, *, can_wait=False):
         if (job := self._jobs.get(number)) is not None:
             job.inbox.append(message)
             self._ready[number] = None
-            self._node.wake(self.fileno())
+            if not (can_wait and self._is_patient):
+                self._node.wake(self.fileno())

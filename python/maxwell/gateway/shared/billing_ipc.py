@@ -274,6 +274,11 @@ class Settle(msgspec.Struct, tag="settle"):
     answer: Answer | None = None
     conversation: ConversationState | None = None
 
+    def can_wait(self, reserved: Amount) -> bool:
+        """Returns whether the reservation errs on the safe side until the engine has read this."""
+        is_covered = self.call.used.at_most(reserved) == self.call.used
+        return is_covered and not (self.call.failed or (self.answer and self.answer.is_scarce))
+
 
 class Silent(msgspec.Struct, tag="silent"):
     """Reports the job's stream that has been silent longest; the defaults mean none."""

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Final
 
 _READ_BYTES: Final = 1 << 18
-"""More than the socket holds, so that a job that is closing sees all of its settlements."""
 _QUEUED_CONNECTIONS_MAX: Final = 1_024
 """Clients' connections that may wait for a stalled peer. Further ones are closed."""
 _ATTACHMENT_BYTES: Final = socket.CMSG_LEN(array.array("i").itemsize)
@@ -109,7 +108,8 @@ class MessageSocket:
                 self._incoming.clear()
             self._incoming += rest
             lines += complete
-            if not (ancillary or is_truncated):  # The kernel ends a read after an attachment.
+            # The kernel ends a read after an attachment.
+            if not (ancillary or is_truncated or size == _READ_BYTES):
                 return lines
 
     def take_attachment(self) -> socket.socket | None:

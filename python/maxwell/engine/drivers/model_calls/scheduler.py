@@ -67,6 +67,11 @@ class CallScheduler:
         """Whether a job that has exited is waiting for its last calls to be settled."""
         return bool(self._stopping)
 
+    @property
+    def awaits_settlements(self) -> bool:
+        """Whether the end of a call may let another start, or a job end."""
+        return bool(self._waiting or self._stopping or self.rates.has_calls)
+
     def limit(self, name: str, dimension: int) -> SharedLimit:
         """Returns a limit that jobs share, which is created for the first of them."""
         if (name, dimension) not in self._limits:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from maxwell.gateway.engine.supervision.worker_handle import WorkerHandle
 from maxwell.gateway.engine.supervision.worker_pool import WorkerPool
 from maxwell.gateway.shared.billing_ipc import NO_JOB
+from maxwell.gateway.shared.doorbell import Doorbell
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.fdio import wait_readable
 
@@ -58,7 +59,10 @@ class GatewayProcess:
         self._epoll = select.epoll()
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         """Keeps `fileno` readable if `receive` has read the messages of other jobs."""
-        self._epoll.register(self._wake, select.EPOLLIN)
+        self._doorbell, self._is_patient = Doorbell.create(), False
+        self._signals = self._wake, *self._doorbell
+        for descriptor in self._signals:
+            self._epoll.register(descriptor, select.EPOLLIN)
         self._listener: socket.socket | None = None
         self._hash_seed = int.from_bytes(os.urandom(4))
         self.workers: Final = WorkerPool(clock, self._spawn_another)
@@ -73,6 +77,17 @@ class GatewayProcess:
     def fileno(self) -> int:
         """Returns a file descriptor that becomes readable when `poll` should be called."""
         return self._epoll.fileno()
+
+    def set_patient(self, is_patient: bool) -> None:
+        """Sets whether `fileno` ignores messages that can wait. If so, poll it periodically."""
+        if is_patient != self._is_patient:
+            self._is_patient = is_patient
+            self._epoll.modify(self._doorbell.quiet, 0 if is_patient else select.EPOLLIN)
+
+    def catch_up(self) -> None:
+        """Handles any messages that `fileno` has ignored."""
+        if self._is_patient and self._jobs:
+            self.poll()
 
     @property
     def pid(self) -> int | None:
@@ -144,6 +159,7 @@ class GatewayProcess:
         """Waits for messages, then calls `receive`. Returns false at the deadline."""
         with suppress(BlockingIOError):
             os.eventfd_read(self._wake)
+        self.set_patient(False)
         is_readable = bool(wait_readable(self, timeout_s=deadline - self.clock.monotonic_s()))
         self.receive()
         return is_readable and self.clock.monotonic_s() < deadline
@@ -174,7 +190,8 @@ class GatewayProcess:
             self._listener = None
         self.workers.close()
         self._epoll.close()
-        os.close(self._wake)
+        for descriptor in self._signals:
+            os.close(descriptor)
 
     # Process lifecycle.
 
@@ -194,7 +211,7 @@ class GatewayProcess:
         control, child_end = socket.socketpair()
         try:
             with child_end:
-                process = self._spawn([child_end.fileno(), listener.fileno()])
+                process = self._spawn([child_end.fileno(), listener.fileno(), *self._doorbell])
         except OSError:
             control.close()
             raise
@@ -242,16 +259,16 @@ class GatewayProcess:
     def _receive(self) -> bool:
         """Returns whether a client is waiting for a worker to start."""
         workers, is_wanted = self.workers, False
-        was_serving, running = bool(workers.serving), workers.running.copy()
+        was_serving = bool(workers.serving)
         for descriptor, _ in self._epoll.poll(0):
-            if descriptor == self._wake:
-                os.eventfd_read(self._wake)
-            elif descriptor not in running:
+            if descriptor in self._signals:
+                os.eventfd_read(descriptor)
+            elif descriptor not in workers.running:
                 is_wanted = True
-            else:
-                for number, message in workers.read(running[descriptor]):
-                    self._jobs[number].inbox.append(message)
-                    self._ready[number] = None
+        for worker in list(workers.running.values()):
+            for number, message in workers.read(worker):
+                self._jobs[number].inbox.append(message)
+                self._ready[number] = None
         if was_serving and not workers.serving:
             for listener in self._listeners():
                 self._watch(listener)

@@ -30,7 +30,7 @@ class WorkerHandle:
         self.control: Final = MessageSocket(control)
         self.pid: Final = process.pid
         self.load: Final = WorkerLoad()
-        epoll.register(self.control, select.EPOLLIN)
+        epoll.register(self.control, select.EPOLLRDHUP)  # A `Doorbell` announces its messages.
 
     @property
     def cpu_ns(self) -> int:
@@ -74,4 +74,4 @@ class WorkerHandle:
     def _watch_writable(self) -> None:
         if self._is_blocked != self.control.is_blocked:
             self._is_blocked = self.control.is_blocked
-            self._epoll.modify(self.control, select.EPOLLIN | select.EPOLLOUT * self._is_blocked)
+            self._epoll.modify(self.control, select.EPOLLRDHUP | select.EPOLLOUT * self._is_blocked)

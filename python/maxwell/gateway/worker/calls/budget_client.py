@@ -22,6 +22,7 @@ from maxwell.gateway.shared.billing_ipc import (
     TrialTerms,
     Withdraw,
 )
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import is_local_server
 
 if TYPE_CHECKING:
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from maxwell.gateway.shared.rate_limit_ipc import Answer
     from maxwell.gateway.worker.calls.call_wait import CallWait
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
-    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallRecord
 
 _UNREAD_REFUSALS_MAX: Final = 64
@@ -45,6 +45,7 @@ class BudgetClient:
         self._unanswered: set[int] = set()
         self._senders: dict[int, asyncio.Task[object] | None] = {}
         """The task of each reservation whose cost only the provider's reply can tell."""
+        self._reserved: dict[int, Amount] = {}
         self._is_ended = False
         self._refusals = 0
         self._refusing = asyncio.Lock()
@@ -76,6 +77,7 @@ class BudgetClient:
         self._unanswered.remove(request_id)
         if granted.amount is not None and not is_local_server(call.energy_source):
             self._senders[request_id] = asyncio.current_task()
+            self._reserved[request_id] = granted.amount
         wait.on_reply(granted)
         return granted
 
@@ -108,7 +110,8 @@ class BudgetClient:
     ) -> None:
         """Reports a reserved call's actual cost, and the answer that has not been reported yet."""
         self._senders.pop(number, None)
-        self._send(Settle(number, call, answer, state))
+        message, reserved = Settle(number, call, answer, state), self._reserved.pop(number, NOTHING)
+        self._channel.send(self._job, message, can_wait=message.can_wait(reserved))
 
     def silent(self, report: Silent) -> None:
         """Reports a stream that has stalled, or that none is stalled any more."""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.gateway.shared.billing_ipc import Instruction, ToOwner
+    from maxwell.gateway.shared.doorbell import Doorbell
 
 _SYNC_INTERVAL_S: Final = 0.01
 """Limits how often requests with invalid keys can wake the engine."""
@@ -22,7 +23,8 @@ _SYNC_INTERVAL_S: Final = 0.01
 class ControlChannel:
     """Exchanges messages with the engine."""
 
-    def __init__(self, control: socket.socket) -> None:
+    def __init__(self, control: socket.socket, doorbell: Doorbell) -> None:
+        self._doorbell = doorbell
         self._socket = MessageSocket(control)
         self._loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[None] = self._loop.create_future()
@@ -48,10 +50,18 @@ class ControlChannel:
         """Returns the socket of the current message; None if this process had no room for it."""
         return self._socket.take_attachment()
 
-    def send(self, job: int, message: ToOwner, client: socket.socket | None = None) -> None:
+    def send(
+        self,
+        job: int,
+        message: ToOwner,
+        client: socket.socket | None = None,
+        *,
+        can_wait: bool = False,
+    ) -> None:
         """Sends a job's message without blocking, and gives away the connection `client`."""
         was_blocked = self._socket.is_blocked
         self._socket.send(write(job, message), client, gives=client is not None)
+        self._doorbell.ring(can_wait=can_wait and not self._socket.is_blocked)
         if self._socket.is_blocked and not was_blocked:
             self._loop.add_writer(self._socket, self._on_writable)
 
@@ -103,5 +113,6 @@ class ControlChannel:
 
     def _on_writable(self) -> None:
         self._socket.flush()
+        self._doorbell.ring()
         if not self._socket.is_blocked:
             self._loop.remove_writer(self._socket)

@@ -46,6 +46,7 @@ from maxwell.util.tls_context import provider_context
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Instruction
+    from maxwell.gateway.shared.doorbell import Doorbell
     from maxwell.gateway.worker.serving.client_connection import Connection
     from maxwell.gateway.worker.serving.request_parser import Request
 
@@ -208,7 +209,7 @@ class Server:
         report = Load(100 if queued else busy_percent, len(turns) + queued, wait_ms)
         turns.longest_wait_s = 0
         if not self._channel.is_blocked:
-            self._channel.send(NO_JOB, report)
+            self._channel.send(NO_JOB, report, can_wait=True)
 
     async def _retire(self) -> None:
         self._anonymous.stop_listening()
@@ -242,16 +243,18 @@ def _gateway_key(request: Request) -> str:
     return ""
 
 
-def run(control: socket.socket, listener: socket.socket) -> None:
+def run(control: socket.socket, listener: socket.socket, doorbell: Doorbell) -> None:
     """Serves until the control socket is closed, or the worker is retired."""
     meter = LoadMeter()
     with asyncio.Runner(loop_factory=partial(asyncio.SelectorEventLoop, meter)) as runner:
-        runner.run(_serve(control, listener, meter))
+        runner.run(_serve(control, listener, doorbell, meter))
 
 
-async def _serve(control: socket.socket, listener: socket.socket, meter: LoadMeter) -> None:
+async def _serve(
+    control: socket.socket, listener: socket.socket, doorbell: Doorbell, meter: LoadMeter
+) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS_MAX))
-    channel = ControlChannel(control)
+    channel = ControlChannel(control, doorbell)
     try:
         await Server(channel, meter).serve(listener)
     finally:
