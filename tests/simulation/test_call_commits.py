@@ -14,6 +14,7 @@ from maxwell.daemon.storage.database import Store
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
 from simulation.machine.disk import Crash
+from simulation.machine.gateway import ScriptedGateway
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
@@ -69,6 +70,27 @@ async def test_call_that_waits_for_funds_starts_when_another_is_settled(world):
     for count in range(2, 6):  # At different points of the epoch.
         await asyncio.sleep(call.duration_s + 0.015)
         assert len(granted(batch)) == count
+
+
+@simulated
+async def test_call_can_use_what_another_job_has_just_released(world, monkeypatch):
+    node, options = await payer(world, "daily", 1)
+    second = Call(Amount(0, 500), Amount(0, 400_000), share=Amount(0, 20_000))
+    batch = world.define(node, "j", Script(), count=2, parallel=2, **options)
+    batch.member(1).script = Script((Sleep(1), stated(1_000, 5.01), Sleep(100)))
+    batch.member(2).script = Script((Sleep(1), stated(800_000, 5.02), Sleep(100)))
+    callers, settle = [], ScriptedGateway._settle
+
+    def settle_and_call_again(gateway, id_):  # A script's next step would wake the engine.
+        callers.append(gateway._sent[id_][:2])
+        settle(gateway, id_)
+        if len(callers) == 2:
+            gateway._reserve(*callers[0], second)
+
+    monkeypatch.setattr(ScriptedGateway, "_settle", settle_and_call_again)
+    await world.send(batch)
+    await world.until(lambda: len(granted(batch)) == 3)
+    assert second.bound in granted(batch)
 
 
 @simulated

@@ -233,7 +233,7 @@ async def test_work_for_a_call_does_not_grow_with_waiting_jobs(world, monkeypatc
         )
     batch = await batch_of(world, node, 40, OPEN_ENDED._replace(duration_s=0.2), **options)
     assert (await world.wait(batch)).batch.succeeded == 40
-    assert len(served) < 40 * 15
+    assert len(served) < 40 * 17
 
 
 @simulated

@@ -291,11 +291,16 @@ class Gateway:
         """
         return not self._owner.retries_calls and bool(self.calls.is_waiting or self._uncommitted)
 
-    def serve(self) -> None:
-        """Handles the messages in `inbox`, and retries the calls that are waiting."""
+    def read_inbox(self) -> None:
+        """Handles the messages in `inbox`. Requests for reservations then wait for `serve`."""
         inbox, self.inbox = self.inbox, []
         for message in inbox:
             self._handle_message(message)
+
+    def serve(self) -> None:
+        """Calls `read_inbox`, and retries the calls that are waiting."""
+        if self.inbox:
+            self.read_inbox()
         self._serve_waiting()
         self._owner.on_served()
 

@@ -36,13 +36,14 @@ class ServedJob(Protocol):
     """The engine's side of one job; see `Gateway`."""
 
     inbox: list[ToOwner | None]
-    """Messages that `serve` has yet to handle. None means that its worker has exited."""
+    """Messages that the job has yet to handle. None means that its worker has exited."""
     listener: socket.socket | None
     failure: OSError | None
 
     @property
     def is_waiting(self) -> bool: ...
     def setup(self) -> Setup | None: ...
+    def read_inbox(self) -> None: ...
     def serve(self) -> None: ...
 
 
@@ -85,8 +86,8 @@ class GatewayProcess:
             self._epoll.modify(self._doorbell.quiet, 0 if is_patient else select.EPOLLIN)
 
     def catch_up(self) -> None:
-        """Handles any messages that `fileno` has ignored."""
-        if self._is_patient and self._jobs:
+        """Calls `poll`, unless there is no job that could have sent a message."""
+        if self._jobs:
             self.poll()
 
     @property
@@ -133,6 +134,8 @@ class GatewayProcess:
         """Handles the workers' messages, then retries the calls that were waiting."""
         is_wanted = self._receive()
         ready, self._ready = self._ready, {}
+        for job in filter(None, map(self._jobs.get, ready)):
+            job.read_inbox()  # One job's reservation may need what another has released.
         for number in (*ready, *self._waiting):
             if (job := self._jobs.get(number)) is None:
                 continue
