@@ -15,7 +15,7 @@ import pytest
 from multidict import CIMultiDict
 from yarl import URL
 
-from maxwell._native import EventTemplate, TextRelay
+from maxwell._native import EventTemplate, SocketReader, TextRelay
 from maxwell.gateway.shared.environment import variables
 from maxwell.gateway.worker.http_client import connection
 from maxwell.gateway.worker.http_client.dial import Dialer
@@ -458,6 +458,16 @@ def test_many_paced_streams_keep_their_order(rig):
         assert r.descriptors.free == free - 20
         r.pool.close()
         assert r.descriptors.free == free
+
+
+def test_load_is_reported_while_only_streams_are_read(monkeypatch):
+    monkeypatch.setattr(load_meter, "WINDOW_S", 0.01)
+    near, far = socket.socketpair()
+    with near, far, load_meter.LoadMeter() as meter:
+        meter.on_window = (reports := []).append
+        meter.streams.add(near.fileno(), SocketReader(near.fileno(), []), print)
+        while not reports:
+            assert meter.select() == []
 
 
 @pytest.mark.parametrize("size_bytes", [10, 100_000])

@@ -14,7 +14,6 @@ _STREAMS_MIN: Final = 8
 """Fewer streams are read as soon as they have data."""
 _PERIOD_S: Final = 0.023
 """How often more streams are read. A chunk may be delayed by 25 ms."""
-_WAIT_S_MAX: Final = 60.0
 _Deliver: TypeAlias = "Callable[[bytes | None, bool], None]"
 
 
@@ -42,12 +41,11 @@ class StreamPoller:
         self._rounds.remove(descriptor)
         del self._receivers[descriptor]
 
-    def run(self, selector: int, timeout_s: float | None) -> tuple[bool, float]:
+    def run(self, selector: int, timeout_s: float) -> tuple[bool, float]:
         """Reads streams until the event loop may have work.
 
         Returns whether the descriptor `selector` may be readable, and the time spent asleep.
         """
-        timeout_s = _WAIT_S_MAX if timeout_s is None else timeout_s
         has_events, slept_s, deliveries = self._rounds.run(selector, timeout_s)
         for descriptor, delivery in deliveries:
             try:

@@ -19,7 +19,7 @@ _POLL_INTERVAL_S: Final = 0.000_2
 class LoadMeter(selectors.EpollSelector):
     """An event loop's selector. Waiting for a core counts as work, because it delays calls too.
 
-    It has no timer, so an idle worker reports nothing.
+    An idle worker reports nothing.
 
     Attributes:
         streams: reads streams while the loop waits.
@@ -45,7 +45,9 @@ class LoadMeter(selectors.EpollSelector):
             self._opened_at, self._busy_s = now, 0.0
         self.idle_count += timeout != 0
         if self.streams:
-            has_events, slept_s = self.streams.run(self.fileno(), timeout)
+            left_s = self._opened_at + WINDOW_S - now
+            timeout = left_s if timeout is None else min(timeout, left_s)
+            has_events, slept_s = self.streams.run(self.fileno(), max(0, timeout))
             self._woken_at, self._polled_at = now + slept_s, time.monotonic()
             return super().select(0) if has_events else []
         ready = super().select(timeout)
