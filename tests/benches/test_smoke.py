@@ -17,6 +17,9 @@ KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 SLOW = {"escalation", "cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers"}
 SLOW |= {"evaluation", "node", "rate_limits", "remote_agents"}
+# The code that these measure rarely changes.
+SLOW |= {"proofs", "proofs_vs_ezkl", "transformer_accuracy", "transformer_proofs", "verifier_page"}
+SLOW |= {"onnx_agreement", "secret_vectors", "heat_cost", "heat_scenarios", "scientist_vs_leech"}
 BENCHES_MARKED = [
     pytest.param(path, marks=pytest.mark.slow if path.stem in SLOW else pytest.mark.extended)
     for path in BENCHES
