@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import gc
 import os
 import signal
@@ -90,6 +91,12 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
     with FORK_SERVER.installed():
         return (yield)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    # The dump of a test that seems to hang reads its stack unlocked, which can crash a busy one.
+    if item.get_closest_marker("timeout"):
+        faulthandler.cancel_dump_traceback_later()
 
 
 def pytest_unconfigure() -> None:
