@@ -56,7 +56,7 @@ class BatchCalls:
         sent: dict[int, set[int]] = {}
         while True:
             received, is_running = 0, False
-            async for task in self._tasks():
+            async for task in self._tasks(must_read=follow):
                 received += 1
                 is_open = follow and task.result.outcome in {"queued", "active"}
                 is_running |= is_open
@@ -78,15 +78,19 @@ class BatchCalls:
             # A large batch is read less often, so that a follower cannot keep the node busy.
             await asyncio.sleep(max(FOLLOW_INTERVAL_S, count / FOLLOW_TASKS_PER_S))
 
-    async def _tasks(self) -> AsyncGenerator[Task]:
-        """Yields the tasks that can be read; the caller counts them."""
+    async def _tasks(self, *, must_read: bool) -> AsyncGenerator[Task]:
+        """Yields the tasks that can be read; the caller counts them.
+
+        With `must_read`, an error breaks the response, whose end would mean that the batch is over.
+        """
         decoder = TaskDecoder()
         try:
             async for part in self._get(self._name, "/tasks"):
                 for task in decoder.feed(part):
                     yield task
-        except MaxwellError:
-            return
+        except MaxwellError as error:
+            if must_read and error.code != "MX2002":
+                raise
 
     async def _calls(self, task: Task) -> AsyncGenerator[ModelCall | CallGap]:
         """Yields a task's calls from before the latest retry, then those of its latest job."""
