@@ -83,6 +83,7 @@ def test_killed_gateway_charges_reservation_and_restarts(
     finally:
         (bill,) = run.close()
     assert (bill.calls, bill.reserve_charged) == (3, 1)
+    assert "worker process exited" in bill.error
     assert purse.spent.cost_microusd == bill.cost_microusd > 2 * CHAT_MICROUSD + 600
 
 

@@ -45,6 +45,7 @@ def test_broken_call_costs_its_counted_input_and_its_output(api, stream, fault):
         attempt(s, api, f"{directive(**{fault: True})} {PROMPT}", 100, stream=stream)
     whole, broken = s.records()
     assert (broken.failed, broken.counted, broken.estimated) == (True, False, True)
+    assert "was interrupted" in broken.error
     assert s.invoice.total_microusd <= s.billed_microusd
     # The account's default tier is known from the first call.
     assert 0.9 < broken.used.cost_microusd / whole.used.cost_microusd < 1.05

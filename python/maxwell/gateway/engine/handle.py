@@ -357,12 +357,14 @@ class Gateway:
         """Returns the per-model bills so far."""
         return self._bill.models()
 
-    def _charge_unfinished(self) -> None:
+    def _charge_unfinished(self, error: str = "") -> None:
         """Charges the calls that the worker will never settle their full reservation."""
         self._drop_waiting()
         for number, held in list(self.calls.in_flight.items()):
             used = held.funds.amount
-            call = msgspec.structs.replace(held.call, used=used, counted=False, failed=True)
+            call = msgspec.structs.replace(
+                held.call, used=used, counted=False, failed=True, error=error
+            )
             self.conversations.charge(call)
             self._settle(number, call)
         self._owner.on_served()
@@ -403,7 +405,7 @@ class Gateway:
                 self.conversations.save(message.conversation)
                 self._settle(message.id, message.call, message.answer)
             case None:
-                self._charge_unfinished()
+                self._charge_unfinished("the gateway's worker process exited during the call")
             case Closed(unsent=unsent):
                 for number in self.calls.in_flight.keys() & unsent:
                     self._abandon(number)

@@ -213,9 +213,7 @@ class Call:
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
         except (ProviderError, TimeoutError) as error:
-            text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
-            if isinstance(error, TimeoutError):
-                text = f"timed out waiting for a response from {address}"
+            text = self._describe(error)
             if not is_disconnected(self._request):
                 self._on_error(Answer("failed"), text, is_billed=True)
             if self._awaits_cancellable_stream and is_disconnected(self._request):
@@ -233,6 +231,12 @@ class Call:
                 self._settle_unbilled()
             if not self._is_settled:
                 self._settle_unknown(failed=True)
+
+    def _describe(self, error: ProviderError | TimeoutError) -> str:
+        address = self._upstream.address
+        if isinstance(error, TimeoutError):
+            return f"timed out waiting for a response from {address}"
+        return f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
 
     async def _forward(self) -> ClientResponse:
         while True:
@@ -362,6 +366,8 @@ class Call:
             with self._timeout():
                 await self._relay_events(reply, client, reader)
         except (ProviderError, TimeoutError) as error:
+            if not (self._record.error or is_disconnected(self._request)):
+                self._record = replace(self._record, error=redactor.text(self._describe(error)))
             self._note_cut(reader.state)
             if canceller is not None and is_disconnected(self._request):
                 await self._settle_cancelled(reader.state, may_count=True)
