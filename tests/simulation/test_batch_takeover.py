@@ -284,3 +284,21 @@ async def test_longest_list_is_stored_once_and_adopted(world):
     await world.until(lambda: len(batch.members) >= 60)
     await world.kill(batch, b)
     assert (await world.wait(batch, b)).batch.succeeded >= 50
+
+
+@simulated
+async def test_attempt_counts_if_it_paid_for_a_call_just_before_its_home_was_lost(world):
+    a, b = await funded_cluster(world, "ab")
+    terms = {"kind": "carried", "restart": "lost", "count": 2, "parallel": 2, "spend_max": "1 USD"}
+    batch = await world.submit(a, "many", Script((CALL._replace(duration_s=5),)), **terms)
+
+    def callers():
+        attempts = [job.attempts[0] for job in batch.members.values() if job.attempts]
+        return [one for one in attempts if one.granted and one.node is a]
+
+    await world.until(callers, interval_s=0.01)
+    a.destroy()
+    await await_holder(b)
+    assert (await world.wait(batch, via=b)).batch.succeeded == 2
+    counts = [len(batch.members[index].attempts) for index in (1, 2)]
+    assert [one.attempts for one in await results(batch, b)] == counts != [1, 1]

@@ -66,7 +66,8 @@ async def _store(member: MemberContext, name: str, version: int, usage: JobUsage
     def update(row: JobRow) -> JobRow:
         if not is_current(row) or row.checkpoint >= position:
             return row
-        return replace(row, usage=usage, checkpoint=position)
+        # An attempt that has spent something must count, even if its node is lost at once.
+        return replace(reconciler.with_local_state(row), usage=usage, checkpoint=position)
 
     def is_stored() -> bool:
         row = reconciler.jobs.get(name)
