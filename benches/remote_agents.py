@@ -47,6 +47,7 @@ class Cost(NamedTuple):
     cpu_ms: float
     idle_ms: float
     writes: float
+    start_writes: float
 
 
 def cpu_ms(pid: int) -> float:
@@ -65,8 +66,8 @@ async def count_writes(url: str, duration_s: float) -> Counter[str]:
     async def count(message: Msg) -> None:
         key = message.subject.removeprefix(SUBJECTS)
         kind, before = key.partition(".")[0], rows.pop(key, None)
-        if before and message.data and replace(decode_job(message.data), grants=()) == before:
-            kind = START
+        if before and message.data and (row := decode_job(message.data)).grants:
+            kind = START if replace(row, grants=()) == before else kind
         writes[kind] += 1
 
     async with await nats.connect(url) as client:
@@ -116,7 +117,8 @@ def measure(maxwell: Path, count: int, period_s: float, duration_s: float) -> Co
         pids = (crowd.directory / "ready").read_text().split()
         if len(pids) != count or not all(Path("/proc", pid).exists() for pid in pids):
             raise RuntimeError(f"an agent has ended:\n{home.run('why', 'agents')}")
-    return Cost(used_ms / calls, idle_ms / calls, (writes.total() - writes[START]) / calls)
+    start_writes = writes.pop(START, 0)
+    return Cost(*(total / calls for total in (used_ms, idle_ms, writes.total(), start_writes)))
 
 
 def main() -> None:
@@ -152,10 +154,16 @@ def main() -> None:
         "remote_agents.writes",
         ours.writes,
         "writes",
-        what="replicated writes per call",
+        what="replicated writes per call, apart from jobs' starts",
         target=WRITES_MAX,
         peer=peer and "0.3.0",
         peer_value=peer and peer.writes,
+    )
+    emit(
+        "remote_agents.start_writes",
+        ours.start_writes,
+        "writes",
+        what="further writes per call that completed a job's start",
     )
 
 
