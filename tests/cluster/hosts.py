@@ -21,7 +21,7 @@ from typing import Final, Literal
 import pytest
 
 from cluster.nodes import Member, cluster
-from cluster.replicated_cluster import await_replicated
+from cluster.replicated_cluster import await_heartbeats, await_replicated
 from maxwell.cluster.transport.local_nats_server import find_server
 from support.program import HANG_S
 
@@ -162,6 +162,11 @@ class NamespacedCluster:
         """Waits until every server has caught up."""
         url = ",".join(server.url for server in self.servers)
         self.hosts.call("a", lambda: await_replicated(url))
+
+    def await_heartbeats(self) -> None:
+        """Waits until every node has a fresh lease."""
+        url = ",".join(server.url for server in self.servers)
+        self.hosts.call("a", lambda: await_heartbeats(url, [one.name for one in self.members]))
 
 
 @contextmanager

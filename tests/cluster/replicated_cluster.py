@@ -12,7 +12,7 @@ from nats.errors import Error as NatsError
 
 from cluster.nodes import Member, cluster
 from maxwell.cluster.transport.connection import connect
-from maxwell.cluster.transport.jetstream import REPLICAS, STREAM
+from maxwell.cluster.transport.jetstream import REPLICAS, STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.errors import MaxwellError
 from support.program import HANG_S
@@ -57,6 +57,24 @@ def await_replicated(url: str) -> str:
             await client.close()
 
     return asyncio.run(asyncio.wait_for(leader(), HANG_S))
+
+
+def await_heartbeats(url: str, names: list[str]) -> None:
+    """Waits until each node has stored two more heartbeats, and so has a fresh lease."""
+
+    async def watch() -> None:
+        client, revisions = await connect(url, "observer"), {name: set() for name in names}
+        try:
+            while any(len(seen) < 3 for seen in revisions.values()):
+                for name, seen in revisions.items():
+                    with suppress(TimeoutError, NatsError):
+                        stream, subject = client.jetstream(timeout=1), f"{SUBJECTS}node.{name}"
+                        seen.add((await stream.get_last_msg(STREAM, subject)).seq)
+                await asyncio.sleep(0.2)
+        finally:
+            await client.close()
+
+    asyncio.run(asyncio.wait_for(watch(), HANG_S))
 
 
 @contextmanager

@@ -122,6 +122,7 @@ def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: P
     jobs = submit_probes(a, tmp_path, "lost")
     before = placements(a)
     for server in hosts.servers:
+        hosts.await_heartbeats()  # A server that returns forces an election, which delays them.
         hosts.await_replicated()
         hosts.hosts.disconnect(server.name, "engine")
         assert_leases_are_renewed(hosts.members)
