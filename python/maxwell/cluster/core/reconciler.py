@@ -30,6 +30,7 @@ from maxwell.cluster.core.membership import Membership
 from maxwell.cluster.core.owned_jobs import OwnedJobs
 from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from maxwell.cluster.core.vm_moves import VmMoves
+from maxwell.config.account_names import join_account
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -186,7 +187,7 @@ class Reconciler:
 
     def account_of(self, row: JobRow) -> str:
         """Returns the name that a job's account has in this node's ledger, if it is held here."""
-        return row.account if row.home == self.name else f"{row.account}@{row.home}"
+        return row.account if row.home == self.name else join_account(row.account, row.home)
 
     # Store events.
 

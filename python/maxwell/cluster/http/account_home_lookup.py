@@ -11,6 +11,7 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.config.account_names import is_qualified, join_account, split_account
 from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.rpc import messages
@@ -115,13 +116,13 @@ class HomeNodes:
         node, name = await self._find_account(reference)
         reconciler = self._member.reconciler
         row, holder = reconciler.nodes.get(node), reconciler.holder_of(node)
-        if row is not None and row.problem and holder != node and "@" not in name:
-            return holder, f"{name}@{node}"  # The node is up, but its copy is outdated.
+        if row is not None and row.problem and holder != node and not is_qualified(name):
+            return holder, join_account(name, node)  # The node is up, but its copy is outdated.
         return node, name
 
     async def _find_account(self, reference: str) -> tuple[str, str]:
-        name, separator, node = reference.partition("@")
-        if separator:
+        name, node = split_account(reference)
+        if is_qualified(reference):
             holder = self._member.reconciler.holder_of(node)
             if holder != node and node not in (self._member.name, *self._live_peers.nodes):
                 return holder, reference
@@ -140,17 +141,17 @@ class HomeNodes:
             return self._member.name, name
         listed = await self.query(f"{api.API}/accounts", list[api.Account])
         matches = {
-            account.name.partition("@")[2] or node: (node, account.name)
+            split_account(account.name).home or node: (node, account.name)
             for node, found in {self._member.name: local.accounts, **listed}.items()
             for account in found
-            if account.name.partition("@")[0] == name
+            if split_account(account.name).name == name
         }
         homes = sorted(matches)
         if len(homes) > 1:
             raise NodeError(
                 f"account name {name!r} is ambiguous: it exists on nodes {', '.join(homes)}",
                 code="MX2005",
-                hint=f"use {' or '.join(f'{name}@{node}' for node in homes)}",
+                hint=f"use {' or '.join(join_account(name, node) for node in homes)}",
             )
         unreachable = self._peers - listed.keys()
         if homes and unreachable:
@@ -158,7 +159,7 @@ class HomeNodes:
                 f"account name {name!r} may be ambiguous: it exists on node {homes[0]}, and may "
                 f"also be on a node that is not responding: {', '.join(sorted(unreachable))}",
                 code="MX2031",
-                hint=f"use {name}@{homes[0]} to select the account on node {homes[0]}",
+                hint=f"use {join_account(name, homes[0])} to select the account on node {homes[0]}",
             )
         if homes:
             return matches[homes[0]]

@@ -15,6 +15,7 @@ from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
 from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.cluster.http.daily_limits import announce_limit, check_can_limit
+from maxwell.config.account_names import is_qualified, join_account, split_account
 from maxwell.daemon.http.grant_auth import read_grant_limit, read_grant_terms
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.http.routes import ROUTES
@@ -72,18 +73,15 @@ class AccountHandlers:
             **remote,
         }.items():
             for account in found:
-                name, _, home = account.name.partition("@")
+                name, home = split_account(account.name)
                 if home or (name, node) not in by_home:  # An adopter has the newer balance.
                     by_home[name, home or node] = replace(account, node=node)
         counts = Counter(name for name, _ in by_home)
-        return json_response(
-            [
-                replace(
-                    account, name=name if home == here or counts[name] == 1 else f"{name}@{home}"
-                )
-                for (name, home), account in by_home.items()
-            ]
-        )
+        listed: list[api.Account] = []
+        for (name, home), account in by_home.items():
+            is_ambiguous = home != here and counts[name] > 1
+            listed.append(replace(account, name=join_account(name, home) if is_ambiguous else name))
+        return json_response(listed)
 
     async def _local(self) -> list[api.Account]:
         return (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
@@ -103,9 +101,9 @@ class AccountHandlers:
     async def open_account(self, request: Request) -> Response:
         """Opens an account on this node, or on the node given as `NAME@NODE`."""
         body, node = await read_json_body(request, api.NewAccount), self._member.name
-        if "@" in body.name:
+        if is_qualified(body.name):
             node, body.name = await self._homes.of_account(body.name)
-            name, _, home = body.name.partition("@")
+            name, home = split_account(body.name)
             if home:
                 raise home_down_error(f"account {name!r}", home)
         opened = await self._apply(node, read_account(body), requests.open_account(body))
@@ -133,7 +131,7 @@ class AccountHandlers:
     async def _limit(self, request: Request, node: str, name: str) -> Response:
         body = await read_json_body(request, api.AccountLimit)
         operation = messages.LimitAccount(name, read_daily_limit(body.spend_max))
-        account, _, home = name.partition("@")
+        account, home = split_account(name)
         if is_limited := operation.daily_microusd is not None:
             check_can_limit(self._member, home or node, account)
         limited = await self._apply(node, operation, requests.limit_account(name, body.spend_max))
@@ -197,7 +195,7 @@ class AccountHandlers:
             account = (await self._engine.request(local, messages.AccountList)).accounts[0]
         else:
             account = await self._forward(node, "the account", remote)
-        return replace(account, name=account.name.partition("@")[0], node=node)
+        return replace(account, name=split_account(account.name).name, node=node)
 
     async def _forward(self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
         path = call.path.replace("%40", "@")  # The relay does not decode paths.

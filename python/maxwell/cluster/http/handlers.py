@@ -38,6 +38,7 @@ from maxwell.cluster.jobs.name_reservations import NAMES_PATH
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.cluster.jobs.vms.portability import is_plain_vm
 from maxwell.cluster.node_api_models import NODES
+from maxwell.config.account_names import is_qualified
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
@@ -174,8 +175,10 @@ class LocalHandlers(Handlers):
         kept = await self._engine.request(GetRetrySubmission(name), messages.Text)
         text = self._member.env.decrypt_json(kept.text)
         submission = msgspec.json.decode(text, type=api.Submission)
-        status, process = await self._locator.local_process(name), submission.process or {}
-        if status is not None and "@" in status.account + str(process.get("account", "")):
+        status = await self._locator.local_process(name)
+        process = submission.process or {}
+        submitted_account = str(process.get("account", ""))
+        if status is not None and (is_qualified(status.account) or is_qualified(submitted_account)):
             submission.process = process | {"account": status.account}
         return submission
 

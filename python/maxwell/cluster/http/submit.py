@@ -39,6 +39,7 @@ from maxwell.cluster.jobs.spec import (
 from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
 from maxwell.cluster.transport.payload_limit import check_new_job
+from maxwell.config.account_names import split_account
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusion_warnings import exclusion_warnings
@@ -333,7 +334,7 @@ class SubmissionRouter:
                 raise ConfigError("count: requires parallel when carry is set", code="MX1009")
             return None
         config = parsed.processes[0]
-        account, _, home = config.account.partition("@")  # This node may have taken it over.
+        account, home = split_account(config.account)  # This node may have taken it over.
         result_streams = await self._member.rewards.streams_of(config.rewards)
         if result_streams is None:
             if directory is not None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from maxwell.api.daily_usage import HOSTED_PREFIX, AccountDay
 from maxwell.api.missing_nodes import ALL_PEERS, MISSING_NODES_HEADER, join_names
 from maxwell.cluster.http.account_home_lookup import account_holders
+from maxwell.config.account_names import split_account
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.reservations import HOLDER
@@ -88,8 +89,9 @@ def _by_home(rows: list[AccountDay]) -> list[AccountDay]:
     """Reports adopted accounts under their home node, in place of that node's older rows."""
     found: dict[tuple[str, str, str], AccountDay] = {}
     for row in rows:
-        account, payer = row.account.partition("@")[0], row.payer.partition("@")[0]
-        if home := (row.payer or row.account).partition("@")[2]:
+        account = split_account(row.account).name
+        payer = split_account(row.payer).name
+        if home := split_account(row.payer or row.account).home:
             found[row.day, account, home] = replace(row, account=account, payer=payer, node=home)
         else:
             found.setdefault((row.day, account, row.node), row)

@@ -20,6 +20,7 @@ from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.job_status import encode_error, process_of
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
+from maxwell.config.account_names import join_account, split_account
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
 from maxwell.daemon.services.reservations import HOLDER
@@ -115,7 +116,7 @@ class RemoteBilling:
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         names = {account}
         if any(item.name == account and item.is_dollar_only for item in listing.accounts):
-            names.add(messages.DEFAULT_ACCOUNT + "".join(account.partition("@")[1:]))
+            names.add(join_account(messages.DEFAULT_ACCOUNT, split_account(account).home))
         return [item for item in listing.accounts if item.name in names]
 
     async def has_daily_limit(self, account: str) -> bool:
@@ -128,7 +129,7 @@ class RemoteBilling:
 
     async def expects_credits(self, account: str) -> bool:
         """Returns whether an account has income, or a home that may return with its share."""
-        if account.partition("@")[2] in self._member.reconciler.members:
+        if split_account(account).home in self._member.reconciler.members:
             return True
         return any(item.share_ppm for item in await self._sources(account))
 
