@@ -12,7 +12,7 @@ async def fill_disk(world):
     job = await world.submit(node, "job", IDLE)
     await world.running(job)
     node.disk.is_full = True
-    await world.until(lambda: node.daemon.dispatcher.storage_error)
+    await world.until(lambda: node.daemon.services.storage.error)
     return node, job
 
 
@@ -28,7 +28,7 @@ async def test_requests_are_answered_however_much_is_held(world, monkeypatch):
 @simulated
 async def test_samples_do_not_pile_up(world):
     node, _ = await fill_disk(world)
-    node.daemon.dispatcher._has_subscribers = True
+    node.daemon.services.sampler.has_subscribers = True
     held = bytes(node.api.channel._held)
     await asyncio.sleep(5)
     assert node.api.channel._held == held

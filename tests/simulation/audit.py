@@ -374,7 +374,7 @@ class Audit:
             )
         # A node that cannot commit answers reads from memory, which a crash then loses.
         daemon = self._world.nodes[status.node or job.home.name].daemon
-        is_durable = daemon is None or daemon.dispatcher.storage_error is None
+        is_durable = daemon is None or daemon.services.storage.error is None
         if is_final and is_durable and status.outcome != "lost":
             first = job.result = job.result or status
             self._require(

@@ -26,7 +26,7 @@ LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}
 
 
 def commits(node):
-    return node.daemon.dispatcher._persistent.store.stats.commits
+    return node.daemon._stores.persistent.store.stats.commits
 
 
 def crash_once(monkeypatch, node, owner, name):
@@ -174,7 +174,7 @@ async def test_calls_between_commits_are_recovered_once(
     await world.until(lambda: total(entry.worst_case).calls == 26, interval_s=0.001)
     await asyncio.sleep(wait_s)
     assert commits(node) - before < 10
-    persistent = node.daemon.dispatcher._persistent
+    persistent = node.daemon._stores.persistent
     assert persistent.redo.read()
     getattr(node, fault)()
     crash_once(monkeypatch, node, redo_log.RedoLog, "restart")  # Before the replay is committed.
@@ -201,7 +201,7 @@ async def test_backup_has_exactly_the_calls_that_preceded_it(world, source):
     back_up(node.state, world.root / "earlier")
     (entry,) = node.daemon.engine.processes
     await world.until(lambda: total(entry.worst_case).calls == 6, interval_s=0.001)
-    assert node.daemon.dispatcher._persistent.redo.read()
+    assert node.daemon._stores.persistent.redo.read()
     back_up(node.state, world.root / "running")
     node.lose_power()  # Like a restore, this discards the meters of CPU time.
     back_up(node.state, world.root / "crashed")
@@ -213,6 +213,6 @@ async def test_backup_has_exactly_the_calls_that_preceded_it(world, source):
     restore(node.state, world.root / source)
     expected = 5 * CALL.price.cost_microusd + CALL.bound.cost_microusd
     await node.start()
-    assert not node.daemon.dispatcher._persistent.redo.read()
+    assert not node.daemon._stores.persistent.redo.read()
     assert await billed_after_crash(world, node, job) == expected
     assert node.ledger.daily_limits.spent_microusd("default") == expected

@@ -210,7 +210,7 @@ async def test_calls_count_once_after_a_home_was_cut_off(world):
     await asyncio.sleep(40)
     world.nats.clear_faults()
     assert (await world.wait(batch, via=b)).batch.succeeded == 6
-    await world.until(lambda: not b.daemon.dispatcher.ledgers._holdings.get("a"), interval_s=1)
+    await world.until(lambda: not b.daemon.services.ledgers._holdings.get("a"), interval_s=1)
     await settled(a)
     assert await reported(a) == (720_000, 0)
     assert await spent_today(a) == {"default": 720_000}

@@ -24,7 +24,7 @@ NAP = Script((Sleep(6),))
 
 def stored_indexes(node):
     """Returns how many running jobs the stored cursors list, and how many have their own rows."""
-    persistent = node.daemon.dispatcher.batches._persistent
+    persistent = node.daemon._stores.persistent
     listed = sum(len(cursor.active) for cursor in persistent.batch_cursors.load().values())
     return listed, len(persistent.batch_active.load())
 

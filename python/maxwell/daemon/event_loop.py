@@ -19,7 +19,8 @@ from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell.daemon.api_process_supervisor import ApiProcess
-    from maxwell.daemon.services.request_dispatcher import RequestDispatcher
+    from maxwell.daemon.services.node_lifecycle import NodeLifecycle
+    from maxwell.daemon.services.node_services import NodeServices
     from maxwell.daemon.startup import StartupState
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.drivers.model_calls.last_replies import LastReplies
@@ -44,13 +45,15 @@ class DaemonLoop:
     def __init__(
         self,
         engine: AuctionEngine,
-        dispatcher: RequestDispatcher,
+        services: NodeServices,
+        lifecycle: NodeLifecycle,
         api_process: ApiProcess,
         stores: StartupState,
     ) -> None:
         self.engine: Final = engine
-        self.dispatcher: Final = dispatcher
+        self.services: Final = services
         self.api_process: Final = api_process
+        self._lifecycle = lifecycle
         self._stores = stores
         self._clock = engine.clock.source
         self._next_epoch_ns = engine.clock.start_ns + EPOCH_NS
@@ -64,11 +67,11 @@ class DaemonLoop:
 
     def wait_s(self) -> float:
         """Returns how long the next step may wait for input."""
-        self._was_idle = self.dispatcher.is_idle
+        self._was_idle = self.services.idle.is_idle
         if (calls := self.engine.model_calls) is not None:
             is_eager = self._was_idle or calls.scheduler.awaits_settlements
             calls.gateway_process.set_patient(not is_eager)
-        self._needs_poll = self.dispatcher.batches.needs_poll
+        self._needs_poll = self.services.batches.needs_poll
         if self._needs_poll:
             return 0
         wait_s = IDLE_S
@@ -83,30 +86,30 @@ class DaemonLoop:
         Raises:
             MaxwellError: the database is unwritable, or an invariant was violated.
         """
-        engine, dispatcher, api_process = self.engine, self.dispatcher, self.api_process
+        engine, services, api_process = self.engine, self.services, self.api_process
         cells, persistent = engine.cell_pool, self._stores.persistent
         engine.wait(wait_s)
         is_brief = self._serve_model_calls_alone()
         is_epoch_over = not is_brief and self._serve_everything()
-        dispatcher.ledgers.poll()
+        services.ledgers.poll()
         if is_brief and not (api_process.channel.has_urgent or persistent.needs_commit):
             cells.flush()
             return  # The rest can wait for the end of the epoch.
         # Waking the API process for each event of a batch would slow down short jobs.
-        is_sending = api_process.channel.has_urgent or is_epoch_over or dispatcher.is_idle
+        is_sending = api_process.channel.has_urgent or is_epoch_over or services.idle.is_idle
         if self._commit(force=is_sending and not persistent.prepare_messages()):
             cells.flush()
             if is_sending or api_process.channel.has_urgent:
                 api_process.channel.release()
         api_process.flush()
         self._stores.store.scrub_if_due()  # After the messages, which must not wait for it.
-        api_process.sweep_uploads(dispatcher.processes)
-        if ended := dispatcher.release_ended_grants():
+        api_process.sweep_uploads(services.processes)
+        if ended := self._lifecycle.release_ended_grants():
             api_process.free_grants(ended)
         if api_process.needs_restart:
             cells.unwatch(api_process.channel.fileno())
             api_process.restart()
-            dispatcher.on_api_restart()
+            self._lifecycle.on_api_restart()
             cells.watch(api_process.channel.fileno())
 
     def _serve_model_calls_alone(self) -> bool:
@@ -126,30 +129,30 @@ class DaemonLoop:
 
     def _serve_everything(self) -> bool:
         """Handles all input, and ends the epoch if it is over; returns whether it was."""
-        engine, dispatcher = self.engine, self.dispatcher
+        engine, services = self.engine, self.services
         if engine.model_calls is not None:  # Other input may follow from a settlement that waits.
             engine.model_calls.gateway_process.catch_up()
         engine.handle_input()
         if not engine.cell_pool.has_open:
             raise InternalError("all worker processes have failed")
-        dispatcher.poll()
+        self._lifecycle.poll()
         if engine.model_calls is not None:  # The cluster may have confirmed a reservation.
             engine.model_calls.retry()
         now_ns = self._clock.monotonic_ns()
-        if now_ns < self._next_epoch_ns or (self._was_idle and dispatcher.is_idle):
+        if now_ns < self._next_epoch_ns or (self._was_idle and services.idle.is_idle):
             return False
         self._next_epoch_ns = now_ns - (now_ns - self._next_epoch_ns) % EPOCH_NS + EPOCH_NS
         engine.end_epoch()
-        dispatcher.epoch()
+        self._lifecycle.epoch()
         return True
 
     def drain(self) -> None:
         """Begins or continues a graceful shutdown. Call it before each further step."""
-        if self._drain_deadline_ns is None and self.dispatcher.batches.quiesce():
+        if self._drain_deadline_ns is None and self.services.batches.quiesce():
             has_vms = any(entry.vm for entry in self.engine.processes)
             timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
             self._drain_deadline_ns = self._clock.monotonic_ns() + timeout_ns
-            self.dispatcher.drain()
+            self._lifecycle.drain()
         if (replies := self.last_replies) is not None and not self._has_announced_replies:
             self._has_announced_replies = True
             _log.warning("%s", replies.notice)
@@ -176,15 +179,14 @@ class DaemonLoop:
         Raises:
             NodeError: the database is unwritable. The next boot recovers from the meters.
         """
-        dispatcher, stores = self.dispatcher, self._stores
+        services, stores = self.services, self._stores
         stores.power_failures.is_shutting_down = True
-        if dispatcher.storage_error is not None:
-            raise dispatcher.storage_error
+        services.storage.require_writable()
         self.engine.stop(NODE_SHUTDOWN)
-        dispatcher.close()
+        self._lifecycle.close()
         stores.audit_log.stop()
         stores.persistent.commit_if_due(force=True)
-        dispatcher.ledgers.close()
+        services.ledgers.close()
         self.api_process.channel.release()
         stores.persistent.fence.sync(force=True)
         stores.meters.close()
@@ -196,9 +198,9 @@ class DaemonLoop:
         Raises:
             NodeError: MX2008 on a fatal disk error; the next boot recovers from the last commit.
         """
-        dispatcher = self.dispatcher
+        services = self.services
         if (
-            dispatcher.storage_error is not None
+            services.storage.error is not None
             and self._clock.monotonic_s() - self._tried_s < COMMIT_RETRY_S
         ):
             return False
@@ -207,14 +209,16 @@ class DaemonLoop:
         except NodeError as error:
             if error.code != "MX2007":
                 raise
-            if dispatcher.storage_error is None:
+            if services.storage.error is None:
                 _log.warning(
                     "%s; rejecting new work until writes succeed (no data is lost)", error.message
                 )
-            dispatcher.on_commit_failed(error)
+            services.storage.on_commit_failed(error)
+            services.responder.on_commit_failed(error)
             self._tried_s = self._clock.monotonic_s()
             return False
-        if dispatcher.storage_error is not None:
+        if services.storage.error is not None:
             _log.warning("the state database is writable again; accepting new work")
-        dispatcher.on_committed()
+        services.storage.on_committed()
+        services.responder.on_committed()
         return True

@@ -20,7 +20,8 @@ from maxwell.daemon.sd_notify import SystemdNotifier
 from maxwell.daemon.services.compile_queue import CompileQueue
 from maxwell.daemon.services.log_router import DaemonJournal
 from maxwell.daemon.services.metrics import MetricsCollector, status_line
-from maxwell.daemon.services.request_dispatcher import RequestDispatcher
+from maxwell.daemon.services.node_lifecycle import NodeLifecycle
+from maxwell.daemon.services.node_services import NodeServices
 from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
 from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.services.tenants import prepare_with_tenant_checks
@@ -156,7 +157,7 @@ class Daemon:
                             self._notifier.extend_timeout(60, "waiting for model replies")
                     loop.step(loop.wait_s())
                     self._notifier.heartbeat(
-                        lambda: status_line(loop.engine, loop.dispatcher.problem)
+                        lambda: status_line(loop.engine, loop.services.storage.problem)
                     )
                 self._notifier.stopping("settling accounts")
             loop.shut_down()
@@ -222,7 +223,7 @@ class Daemon:
             CompileQueue(engine.compiled_folder, prepare, host.compile_threads())
         )
         metrics = MetricsCollector(engine, startup.usage, startup.store)
-        dispatcher = RequestDispatcher(
+        services = NodeServices(
             engine,
             journal,
             compile_queue,
@@ -238,18 +239,19 @@ class Daemon:
         for text in startup.recovered.warnings:
             engine.warn(text)
         if self._cluster is None:
-            dispatcher.ledgers.warn_if_replicated()
+            services.ledgers.warn_if_replicated()
         else:
-            dispatcher.ledgers.join()
-            dispatcher.rewards.enable_forwarding()
+            services.ledgers.join()
+            services.rewards.enable_forwarding()
             if engine.model_calls is not None and (name := self._cluster.get("name")):
                 engine.model_calls.tracing.node = str(name)
-        for template in dispatcher.batches.templates if self._cancels_batches else ():
+        for template in services.batches.templates if self._cancels_batches else ():
             cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
-            dispatcher.batches.cancel(template.config.name, cancellation)
-        dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
+            services.batches.cancel(template.config.name, cancellation)
+        services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)
         startup.power_failures.begin()
-        return DaemonLoop(engine, dispatcher, api_process, startup)
+        lifecycle = NodeLifecycle(engine, journal, api_process.channel, services)
+        return DaemonLoop(engine, services, lifecycle, api_process, startup)
 
     def _fleet(self, base: Path) -> FleetConfig:
         """Returns the engine's initial configuration, with the default account."""

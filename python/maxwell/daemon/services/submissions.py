@@ -165,7 +165,7 @@ class SubmissionManager:
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
-        """Resubmits the previous boot's processes; see `RequestDispatcher.resume`."""
+        """Resubmits the previous boot's processes; see `BootRecovery.resume`."""
         self._recovered, self._previous_pids = dict(waiting), previous_pids
         # Suspended VMs take back their balances before other jobs draw on the same accounts.
         for number, row in sorted(waiting.items(), key=lambda item: not item[1].continuation):

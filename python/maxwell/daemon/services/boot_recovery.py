@@ -1,0 +1,59 @@
+"""Resumes the jobs and batches that the previous boot left unfinished."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.daemon.services.accounts import log_mint_limits
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.fleet_resources import FleetResources
+    from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.services.submissions import SubmissionManager
+    from maxwell.daemon.storage.exit_history import ExitHistory
+    from maxwell.daemon.storage.state import ProcessRow
+    from maxwell.engine.auction_engine import AuctionEngine
+
+
+class BootRecovery:
+    """Hands the recovered rows to the services that continue them."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        *,
+        resources: FleetResources,
+        sponsors: SponsorManager,
+        exited: ExitHistory,
+        batches: BatchManager,
+        submissions: SubmissionManager,
+    ) -> None:
+        self._engine = engine
+        self._resources = resources
+        self._sponsors = sponsors
+        self._exited = exited
+        self._batches = batches
+        self._submissions = submissions
+
+    def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
+        """Resubmits the processes recovered from the previous boot.
+
+        Args:
+            waiting: the processes to resume, keyed by their process number in the previous boot.
+            previous_pids: maps the number of each process that was running to its old ledger ID.
+        """
+        log_mint_limits(self._engine)
+        rows = (*waiting.values(), *self._batches.templates)
+        self._resources.restore_models([row.config for row in rows])
+        self._sponsors.restore([row.config for row in rows], previous_pids)
+        resumed = {row.config.name for row in waiting.values()}
+        lost = {
+            name: self._exited.recent[number].process
+            for name, number in self._exited.recent_names.items()
+            if number in previous_pids or name not in resumed
+        }
+        self._batches.recover(resumed, lost)
+        self._submissions.resume(waiting, previous_pids)

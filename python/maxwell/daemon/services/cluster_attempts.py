@@ -1,0 +1,94 @@
+"""Serves the cluster's requests about the attempts that run on this node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.api.daily_usage import Used
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.checkpoints import with_sandboxes
+from maxwell.daemon.storage.process_status_views import (
+    process_status,
+)
+from maxwell.daemon.storage.usage import final_usage
+from maxwell.records.call_approvals import call_counts
+from maxwell.records.model_bill import total, unpaid_credits
+
+if TYPE_CHECKING:
+    from maxwell.api import models as api
+    from maxwell.daemon.replication.service import LedgerService
+    from maxwell.daemon.services.job_queries import JobQueries
+    from maxwell.daemon.services.usage_checkpoints import Checkpoints
+    from maxwell.daemon.storage.exit_history import ExitHistory
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+
+
+class ClusterAttempts:
+    """Extends the leases and reservations of attempts, and reports their usage."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        *,
+        queries: JobQueries,
+        checkpoints: Checkpoints,
+        ledgers: LedgerService,
+        exited: ExitHistory,
+    ) -> None:
+        self._engine = engine
+        self._queries = queries
+        self._checkpoints = checkpoints
+        self._ledgers = ledgers
+        self._exited = exited
+
+    def statuses(self) -> list[api.Process]:
+        active = self._engine.processes.current.values()
+        return [process_status(entry) for entry in active if entry.epoch]
+
+    def set_lease(self, lease: messages.Lease) -> None:
+        self._engine.processes.lease(lease.epoch, lease.until_ms)
+        self._ledgers.lease = lease
+        self._checkpoints.is_member = True
+
+    def renew(self, name: str, epoch: int) -> None:
+        self._engine.processes.set_lease_epoch(self._queries.require_active(name), epoch)
+
+    def on_replicated(self, pid: int, version: int) -> None:
+        """Confirms a usage checkpoint, and releases the calls that waited for it."""
+        self._checkpoints.confirm(pid, version)
+        self._engine.poll_subsystems()
+
+    def set_reserved(self, request: messages.SetReserved) -> messages.ProcessList:
+        entry = self._queries.require_active(request.name)
+        if entry.config.reserved_uj is None:
+            return messages.ProcessList([])
+        entry.funds.may_reserve_more = request.may_grow
+        reserved_uj = max(entry.config.reserved_uj, request.credits)
+        entry.config = replace(entry.config, reserved_uj=reserved_uj)
+        status = replace(process_status(entry), paid_credits=_paid_credits(entry))
+        return messages.ProcessList([status])
+
+    def payments(self) -> messages.Payments:
+        """Returns the credits paid so far by each job that has a reservation."""
+        active = self._engine.processes.current.values()
+        reserved = (entry for entry in active if entry.config.reserved_uj is not None)
+        return messages.Payments({entry.number: _paid_credits(entry) for entry in reserved})
+
+    def usage(self, pid: int, name: str) -> messages.UsageResult:
+        """Returns the final usage of an exited attempt, or zero usage if it is unknown."""
+        found = self._exited.get(pid)
+        if found is None or found.process.name != name:
+            return messages.UsageResult(Used())
+        record = with_sandboxes(found.total)
+        return messages.UsageResult(
+            final_usage(record),
+            unpaid_credits(record.models, record.request_credits),
+            call_counts(total(record.models)),
+        )
+
+
+def _paid_credits(entry: ProcessEntry) -> int:
+    return entry.paid_credits + entry.sandboxes.bill().paid_credits

@@ -1,0 +1,43 @@
+"""Publishes the changes of a job's state to the API process."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.api import models as api
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.process_status_views import (
+    process_status,
+)
+
+if TYPE_CHECKING:
+    from maxwell.daemon.rpc.channel import RpcChannel
+    from maxwell.daemon.services.sandboxes import Sandboxes
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.subsystems.user_pauses import PauseEvent
+
+
+class JobEvents:
+    """Publishes job events, and notifies `Sandboxes` of exits and resumes."""
+
+    def __init__(
+        self, engine: AuctionEngine, channel: RpcChannel[messages.RpcRequest], sandboxes: Sandboxes
+    ) -> None:
+        self._engine = engine
+        self._channel = channel
+        self._sandboxes = sandboxes
+
+    def publish(
+        self, change: api.What, entry: ProcessEntry, status: api.Process | None = None
+    ) -> None:
+        if entry.exit_status is not None:
+            self._sandboxes.forget(entry)
+        status = status or process_status(self._engine.refresh(entry))
+        event = api.Change(change=change, process=status)
+        self._channel.put(messages.ProcessChanged(event), can_wait=entry.is_local_batch_job)
+
+    def on_pause_changed(self, change: PauseEvent, entry: ProcessEntry) -> None:
+        if change == "resumed":
+            self._sandboxes.on_resume(entry)
+        self.publish(change, entry)

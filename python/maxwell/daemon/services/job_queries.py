@@ -1,0 +1,165 @@
+"""Finds, lists and explains jobs and batches."""
+
+from __future__ import annotations
+
+import os
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.abridged_text import listed_bytes_max
+from maxwell.api.batch_totals import with_batch_totals
+from maxwell.daemon.rpc import batch_messages, messages
+from maxwell.daemon.storage.process_status_views import (
+    explain_process,
+    format_bill,
+    process_status,
+)
+from maxwell.errors import (
+    ConfigError,
+    NodeError,
+    choices_hint,
+    near_miss,
+)
+from maxwell.grants.job_names import unqualified_name
+
+if TYPE_CHECKING:
+    from maxwell.api import models as api
+    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.hidden_batches import HiddenBatches
+    from maxwell.daemon.storage.exit_history import ExitHistory
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+
+HINT_NAMES_MAX: Final = 200
+"""The number of active and of exited jobs, newest first, that a spelling suggestion considers."""
+
+
+class JobQueries:
+    """Looks up names among the active jobs, the batches and the exited jobs."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        batches: BatchManager,
+        exited: ExitHistory,
+        hidden: HiddenBatches,
+    ) -> None:
+        self._engine = engine
+        self._batches = batches
+        self._exited = exited
+        self._hidden = hidden
+
+    def statuses(self, wanted: messages.ListProcesses) -> list[api.Process]:
+        """Lists batches, exited jobs and active jobs, with less text each in a longer list."""
+        table = self._engine.processes
+        prefix = wanted.prefix
+        active = [entry for entry in table.current.values() if entry.config.name.startswith(prefix)]
+        exited = self._exited.statuses(prefix, table.by_name) if wanted.all else []
+        finished = list(self._batches.finished.values()) if wanted.all and wanted.batches else []
+        bytes_max = listed_bytes_max(len(finished) + len(self._batches) + len(exited) + len(active))
+        listed = [
+            *finished,
+            *(self._batches.statuses(bytes_max) if wanted.batches else ()),
+            *exited,
+            *(process_status(self._engine.refresh(entry), bytes_max) for entry in active),
+        ]
+        shown = (process for process in listed if process.name not in self._hidden.names)
+        return with_batch_totals([process.abridged(bytes_max) for process in shown])
+
+    def find(self, name: str, *, suggests: bool = True) -> api.Process:
+        """Returns the status of an active job, a batch or an exited job, in that order."""
+        entry = self._engine.processes.by_name.get(name)
+        if entry is not None:
+            return process_status(self._engine.refresh(entry))
+        if (batch := self._find_batch(name)) is not None:
+            return batch
+        self._batches.check_is_process(name)
+        if (exited := self._exited.find(name)) is not None:
+            return exited.process
+        return process_status(self.require_active(name, suggests=suggests))
+
+    def require_active(self, name: str, *, suggests: bool = True) -> ProcessEntry:
+        """Returns the process with this name, or raises an error that says why there is none."""
+        entry = self._engine.processes.by_name.get(name)
+        if entry is None or entry.exit_status is not None:
+            self._batches.check_is_process(name)
+            if name in self._exited:
+                hint = f"run `maxwell why {name}` for details"
+                raise NodeError(f"process {name!r} has exited", code="MX2002", hint=hint)
+            self._batches.check_has_started(name)
+            hint = self._name_hint(name) if suggests else None
+            raise NodeError(f"process {name!r} not found", code="MX2002", hint=hint)
+        return self._engine.refresh(entry)
+
+    def require_job(self, name: str) -> ProcessEntry:
+        """Like `require_active`, but also rejects a grant's key."""
+        if (entry := self.require_active(name)).config.is_key:
+            raise ConfigError(
+                f"{name!r} is a grant's key, and runs nothing on the node",
+                code="MX1009",
+                hint="use `maxwell grant limit` or `maxwell grant revoke`",
+            )
+        return entry
+
+    def explain(self, name: str, *, bill: bool) -> str:
+        """Returns the text of `maxwell why`, or the bill of an exited job."""
+        if (batch := self._find_batch(name)) is not None:
+            from maxwell.observe.process_list_format import explain_batch
+
+            waiting = self._batches.waiting_job(name)
+            why = "" if waiting is None else explain_process(self._engine.refresh(waiting))
+            return explain_batch(batch) + why
+        entry = self._engine.processes.by_name.get(name)
+        exited = self._exited.find(name)
+        if bill and exited is not None:
+            return format_bill(exited, self._engine.reading)
+        if entry is None and exited is not None:
+            return explain_process(exited)
+        entry = self.require_active(name)
+        return explain_process(entry, before=exited if entry.restarts else None)
+
+    def exec_socket(self, name: str) -> messages.ExecSocket:
+        """Returns the socket that serves `exec` and `cp` in a job, if it is ready."""
+        entry = self.require_job(name)
+        is_ready = entry.is_scheduled and os.path.exists(entry.exec_socket)
+        return messages.ExecSocket(
+            process_status(entry),
+            entry.exec_socket if is_ready else "",
+            is_sandboxed=entry.capabilities.enterable and entry.config.confine,
+            is_tenant=entry.config.is_tenant,
+        )
+
+    def task_page(self, request: batch_messages.GetTasks) -> batch_messages.TaskPage:
+        status = self._require_batch(request.name)
+        tasks = self._batches.tasks.page(status, request.after, request.count_max)
+        return batch_messages.TaskPage(tasks, len(status.batch.steps) if status.batch else 0)
+
+    def retry_submission(self, name: str) -> str:
+        """Returns the stored submission from which a batch can be retried."""
+        return self._batches.tasks.retryable(self._require_batch(name)).submission
+
+    def _require_batch(self, name: str) -> api.Process:
+        if not (found := self._batches.find(name) or self.find(name)).batch:
+            raise ConfigError(
+                f"{name!r} is a single job, not a batch",
+                hint="list batches with `maxwell ps --all`",
+            )
+        return found
+
+    def _find_batch(self, name: str) -> api.Process | None:
+        self._hidden.require_visible(name)
+        if (batch := self._batches.find(name)) is None:
+            return None
+        jobs = self.statuses(messages.ListProcesses(prefix=unqualified_name(name), batches=False))
+        return with_batch_totals([batch, *jobs])[0]
+
+    def _name_hint(self, name: str) -> str:
+        """Returns the hint for an unknown process name."""
+        current = self._engine.processes.current
+        active = [entry.name for entry in islice(reversed(current.values()), HINT_NAMES_MAX)]
+        exited = islice(reversed(self._exited.recent_names), HINT_NAMES_MAX)
+        if close := near_miss(name, [*active, *exited]):
+            return f"did you mean {close!r}?"
+        if 0 < len(current) <= HINT_NAMES_MAX:
+            return choices_hint(name, active)
+        return "list processes with `maxwell ps --all`"

@@ -1,0 +1,76 @@
+"""Applies the restart policy to a job whose process has exited."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.daemon.services.restarts import RestartTracker
+from maxwell.daemon.storage.process_status_views import (
+    process_status,
+)
+from maxwell.records.states import RESUMABLE_POLICIES
+
+if TYPE_CHECKING:
+    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.job_events import JobEvents
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+
+
+class JobRestarts:
+    """Starts the next attempt of a job, or leaves it to the next boot."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        batches: BatchManager,
+        events: JobEvents,
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._batches = batches
+        self._events = events
+        self._tracker = RestartTracker()
+
+    def schedule(self, entry: ProcessEntry) -> bool:
+        """Schedules a restart if the restart policy requires one; returns whether it did."""
+        delay_ns = self._tracker.backoff_ns(entry)
+        if delay_ns is None:
+            return False
+        due_ns = self._engine.clock.elapsed_ns + delay_ns
+        restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
+        restarted.restarts = entry.restarts + 1
+        restarted.paused_by = entry.paused_by
+        restarted.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
+        restarted.folder, restarted.prior = entry.folder, entry.usage
+        restarted.conversations = entry.conversations
+        self._tracker.record_attempt(restarted, delay_ns)
+        self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
+        self._persistent.delete_process(entry)
+        restarted.last_ports = entry.last_ports
+        self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
+        self._events.publish("restarted", restarted)
+        return True
+
+    def persist_for_next_boot(self, entry: ProcessEntry) -> None:
+        """Persists a process that exited during shutdown, if the next boot should run it."""
+        assert entry.exit_status is not None
+        is_suppressed = self._tracker.is_suppressed(entry)
+        # A process that exited for another reason follows its normal restart policy.
+        should_resume = self._tracker.backoff_ns(entry) is not None
+        has_run = entry.placed and not entry.shortage
+        if entry.exit_status.cause == "node_shutdown":
+            should_resume = entry.config.restart in RESUMABLE_POLICIES or not has_run
+        if entry.is_attached or is_suppressed or not should_resume:
+            self._persistent.delete_process(entry)
+            self._batches.on_job_exit(entry.config, process_status(entry))
+            return
+        if has_run:
+            entry.continuation = None
+            entry.restarts += 1
+            entry.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)

@@ -1,0 +1,242 @@
+"""Constructs a node's services and connects them.
+
+Each service receives only the services that it uses. The whole set is for the code that drives
+them: `request_dispatcher`, `node_lifecycle` and the event loop.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.replication.service import LedgerService
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.accounts import AccountManager
+from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.boot_recovery import BootRecovery
+from maxwell.daemon.services.cluster_attempts import ClusterAttempts
+from maxwell.daemon.services.cluster_rewards import ClusterRewardService
+from maxwell.daemon.services.fleet_resources import FleetResources
+from maxwell.daemon.services.grants import GrantManager
+from maxwell.daemon.services.hidden_batches import HiddenBatches
+from maxwell.daemon.services.idle_tracker import IdleTracker
+from maxwell.daemon.services.job_control import JobControl, kill_without_restart
+from maxwell.daemon.services.job_events import JobEvents
+from maxwell.daemon.services.job_exits import JobExits
+from maxwell.daemon.services.job_queries import JobQueries
+from maxwell.daemon.services.job_restarts import JobRestarts
+from maxwell.daemon.services.model_keys import ModelKeys
+from maxwell.daemon.services.node_status import NodeStatus
+from maxwell.daemon.services.remote_calls import RemoteCallManager
+from maxwell.daemon.services.reservations import ReservationManager
+from maxwell.daemon.services.responder import Responder
+from maxwell.daemon.services.reward_funding import SponsorManager
+from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
+from maxwell.daemon.services.sandboxes import Sandboxes
+from maxwell.daemon.services.shutdown_state import ShutdownState
+from maxwell.daemon.services.status_sampler import StatusSampler
+from maxwell.daemon.services.storage_status import StorageStatus
+from maxwell.daemon.services.submissions import Payers, SubmissionManager
+from maxwell.daemon.services.usage_checkpoints import Checkpoints
+from maxwell.daemon.services.vm_suspension import VmSuspender
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
+from maxwell.daemon.storage.exit_history import ExitHistory
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.channel import RpcChannel
+    from maxwell.daemon.services.compile_queue import CompileQueue
+    from maxwell.daemon.services.log_router import DaemonJournal
+    from maxwell.daemon.services.metrics import MetricsCollector
+    from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+
+
+class NodeServices:
+    """The services of the engine process, in the order of their dependencies."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        journal: DaemonJournal,
+        compile_queue: CompileQueue,
+        channel: RpcChannel[messages.RpcRequest],
+        *,
+        state: Path,
+        persistent: PersistentState,
+        metrics: MetricsCollector,
+        catalog: ResourceCatalog,
+    ) -> None:
+        self._engine = engine
+        self.metrics: Final = metrics
+        self.shutdown: Final = ShutdownState()
+        self.storage: Final = StorageStatus(engine, persistent, state)
+        self.responder: Final = Responder(channel, self.storage)
+        self.exited: Final = ExitHistory(
+            persistent, (journal.logs, journal.calls), journal.retention
+        )
+        engine.start_gate.is_enabled = True
+        kill = partial(kill_without_restart, engine, persistent)
+
+        # Sandboxes and job events.
+        self.sandboxes: Final = Sandboxes(engine, persistent, kill)
+        self.keeper: Final = SandboxKeeper(engine, persistent, state, lambda: self.processes, kill)
+        events = JobEvents(engine, channel, self.sandboxes)
+        engine.pauses.on_change = events.on_pause_changed
+
+        # Usage and funding.
+        self.checkpoints: Final = Checkpoints(engine, persistent, channel.put, metrics.usage, state)
+        engine.usage_store = self.checkpoints
+        self.accounts: Final = AccountManager(engine, persistent)
+        self.resources: Final = FleetResources(engine, persistent)
+        self.sponsors: Final = SponsorManager(engine.economy, persistent, self.resources)
+        self.rewards: Final = ClusterRewardService(
+            engine, persistent, metrics.usage, self.exited, catalog
+        )
+        self.grants: Final = GrantManager(
+            engine,
+            persistent,
+            self.accounts,
+            state=state,
+            processes=lambda: self.processes,
+            kill=kill,
+            usage=metrics.usage,
+        )
+        payers = Payers(self.accounts, self.sponsors, self.grants)
+        ledger = engine.economy.ledger
+        calls = engine.model_calls
+        assert calls is not None, "BUG: a node without a gateway"
+        self.call_reports: Final = calls.scheduler.reports
+        self.call_reports.send = lambda home, group: channel.put(messages.CallsChanged(home, group))
+        self.call_reports.on_lease = self.checkpoints.on_lease
+        self.checkpoints.unused_lease = self.call_reports.unused_lease
+
+        # Batches, submissions and work that other nodes pay for or run.
+        self.batches: Final = BatchManager(
+            engine,
+            persistent,
+            self.sponsors,
+            publish=channel.put,
+            publish_job=events.publish,
+            kill=kill,
+        )
+        self.checkpoints.on_charged = self.batches.charge
+        self.remote_calls: Final = RemoteCallManager(
+            ledger,
+            calls.scheduler,
+            persistent,
+            metrics.usage,
+            charges_energy=calls.has_budget,
+            on_charged=self.batches.charge,
+            has_charges=self.batches.has_charges,
+        )
+        self.reservations: Final = ReservationManager(
+            ledger, self.grants, self.accounts, metrics.usage, self.remote_calls
+        )
+        self.submissions: Final = SubmissionManager(
+            engine,
+            compile_queue,
+            persistent,
+            payers,
+            batches=self.batches,
+            catalog=catalog,
+            resources=self.resources,
+            checkpoints=state / CHECKPOINTS_DIR,
+            logs=journal.logs,
+            call_logs=journal.calls,
+            sandboxes=self.sandboxes,
+            keeper=self.keeper,
+            exited_names=self.exited,
+            release_name=self.exited.release_name,
+            publish=events.publish,
+            respond=self.responder.respond,
+        )
+        self.ledgers: Final = LedgerService(
+            engine,
+            persistent,
+            payers,
+            batches=self.batches,
+            remote_calls=self.remote_calls,
+            usage=metrics.usage,
+            exited=self.exited,
+            processes=lambda: self.processes,
+            kill=kill,
+            publish=channel.put,
+        )
+        self.keys: Final = ModelKeys(
+            engine,
+            self.grants,
+            self.ledgers,
+            exited=self.exited,
+            call_logs=journal.calls,
+            is_active=self.submissions.is_active,
+            publish=events.publish,
+        )
+
+        # Jobs after their submission.
+        self.vms: Final = VmSuspender(engine, persistent, state)
+        self.hidden: Final = HiddenBatches(self.batches, channel, self.storage)
+        self.queries: Final = JobQueries(engine, self.batches, self.exited, self.hidden)
+        self.control: Final = JobControl(
+            engine,
+            persistent,
+            queries=self.queries,
+            accounts=self.accounts,
+            batches=self.batches,
+            hidden=self.hidden,
+            responder=self.responder,
+        )
+        self.attempts: Final = ClusterAttempts(
+            engine,
+            queries=self.queries,
+            checkpoints=self.checkpoints,
+            ledgers=self.ledgers,
+            exited=self.exited,
+        )
+        restarts = JobRestarts(engine, persistent, self.batches, events)
+        self.exits: Final = JobExits(
+            engine,
+            persistent,
+            channel,
+            shutdown=self.shutdown,
+            events=events,
+            restarts=restarts,
+            exited=self.exited,
+            checkpoints=self.checkpoints,
+            metrics=metrics,
+            sandboxes=self.sandboxes,
+            keeper=self.keeper,
+            vms=self.vms,
+            batches=self.batches,
+            submissions=self.submissions,
+            sponsors=self.sponsors,
+            rewards=self.rewards,
+        )
+        self.recovery: Final = BootRecovery(
+            engine,
+            resources=self.resources,
+            sponsors=self.sponsors,
+            exited=self.exited,
+            batches=self.batches,
+            submissions=self.submissions,
+        )
+
+        # The node as a whole.
+        self.status: Final = NodeStatus(engine, journal, state, self.storage, self.exits)
+        self.sampler: Final = StatusSampler(
+            engine, channel, self.storage, self.queries, self.status
+        )
+        self.idle: Final = IdleTracker(engine, self.accounts, self.vms, self.sampler)
+        journal.set_process_table(engine.processes)
+
+    @property
+    def processes(self) -> Iterator[ProcessConfig]:
+        """Yields the configuration of every batch and running, pending or compiling process."""
+        yield from (entry.config for entry in self._engine.processes.current.values())
+        yield from self.submissions.processes
+        yield from self.vms.preserved
+        yield from (template.config for template in self.batches.templates)
