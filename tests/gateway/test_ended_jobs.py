@@ -18,7 +18,7 @@ def test_sent_call_is_read_to_its_end_and_a_waiting_one_is_dropped(provider):
     with running(ThreadProcess(), provider) as engine:
         job = engine.job(owner=(owner := PurseOwner()))
         client = engine.hold(job)
-        owner.holds = lambda _: True
+        owner.hold_if_needed = lambda _: True
         engine.connect().request("POST", CHAT, json.dumps(BODY), {"x-api-key": job.key})
         engine.until(lambda: job.calls.waiting)
         job.stop()

@@ -119,7 +119,7 @@ class PausingOwner(PurseOwner):
     def __init__(self, seed):
         self.random = Random(seed)
 
-    def holds(self, request):
+    def hold_if_needed(self, request):
         return self.random.random() < 0.3
 
 

@@ -299,13 +299,13 @@ class ModelCalls(PurseOwner):
         """Reports a stalled stream."""
         self._monitor.check_silence(model, silent_s)
 
-    def holds(self, request: Reserve) -> bool:
-        """Returns whether a call must wait because the command is being paused or stopped."""
+    def hold_if_needed(self, request: Reserve) -> bool:
+        """Pauses or stops the command if a call requires it; returns whether the call must wait."""
         if self.hold.cause is not None or self._entry.awaits_resume:
             return True
         self._monitor.check_loop(request.call)
         self._largest_call_microusd = max(self._largest_call_microusd, request.most.cost_microusd)
-        return self.hold.holds(request)
+        return self.hold.begin_if_needed(request)
 
     def is_committed(self) -> bool:
         """Returns whether call reservations are debited from the balance and persisted."""

@@ -52,8 +52,8 @@ class CallHold:
         self._allowed: set[int] = set()
         """The conversations whose current loop the operator has allowed to continue."""
 
-    def holds(self, request: Reserve) -> bool:
-        """Returns whether a call must wait, and begins a hold if the call requires one."""
+    def begin_if_needed(self, request: Reserve) -> bool:
+        """Begins a hold if a call requires one; returns whether the call must wait."""
         if self._hold is None and (hold := self._for_loop(request) or self._for_cost(request)):
             if hold.cause == "spend_max" and request.mode != "final":
                 return True  # A tighter bound may still fit.

@@ -46,8 +46,11 @@ class PurseOwner:
     def on_silence(self, model: str, silent_s: int) -> None:
         """Called repeatedly while a stream is stalled, and then with 0."""
 
-    def holds(self, request: Reserve) -> bool:
-        """Returns whether a call must be neither granted nor refused yet. Asked at every retry."""
+    def hold_if_needed(self, request: Reserve) -> bool:
+        """Lets the owner begin a hold for a call. Called at every retry.
+
+        Returns whether the call must be neither granted nor refused yet.
+        """
         del request
         return False
 

@@ -169,7 +169,7 @@ class CallAdmission:
             ticket = Ticket(self._since_ns.get(request.id, now_ns), job, request.id)
             purse, may_wait = self._purses.get(request.purse), request.mode != "immediate"
             outcome: Reservation | _Wait | None = None
-            if self._owner.holds(request):
+            if self._owner.hold_if_needed(request):
                 # Other requests are repeated with a tighter bound.
                 outcome, may_wait = _Wait(), request.mode == "final"
                 self.needs_retry |= may_wait
@@ -237,7 +237,7 @@ class CallAdmission:
         """Ends a request's wait for a rate limit. If `is_final`, denies one that lacks funds."""
         request = self.waiting.get(number) or self.postponed.get(number)
         now_ns = self._clock.monotonic_ns()
-        if request is None or not is_final or self._owner.holds(request):
+        if request is None or not is_final or self._owner.hold_if_needed(request):
             if self.turns is not None:
                 self.turns.withdraw(number, now_ns, request)
             return None

@@ -166,7 +166,10 @@ class BidderTree(Generic[T]):
         for key in path:
             if (child := node.children.get(key)) is None:
                 return
-            if len(node.waiting) > (child in node.waiting):
+            rival_count = len(node.waiting)
+            if child in node.waiting:
+                rival_count -= 1
+            if rival_count > 0:
                 child.owed_wins += wins
             node = child
 
