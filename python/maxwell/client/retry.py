@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from maxwell.client.submission import utf8_variables, with_caller_environment
 from maxwell.client.upload_selection import pack, uploads_directory
 from maxwell.client.upload_sources import was_uploaded
+from maxwell.config.job_names import has_grant_suffix
 from maxwell.config.job_rules import is_enabled, process_table
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.gateway.shared.environment import is_provider_variable
@@ -54,7 +55,7 @@ def has_tasks_left(status: Process) -> bool:
         )
     if status.batch.succeeded == status.batch.count:
         return False
-    if "@" in status.name:  # A grant's holder sees names without the grant's ID.
+    if has_grant_suffix(status.name):  # A grant's holder sees names without the grant's ID.
         raise ConfigError(
             f"batch {status.name!r} belongs to a grant",
             code="MX1009",

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.config.job_names import split_grant_suffix
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 
 if TYPE_CHECKING:
@@ -27,17 +28,17 @@ def batch_names(stem: str) -> Iterator[str]:
     A long `stem` is truncated so that the name still fits the length limit when a job index is
     appended.
     """
-    base, at, namespace = stem.partition("@")
+    base, grant_suffix = split_grant_suffix(stem)
     for number in count(1):
         suffix = f"-batch{number}"
         length = PROCESS_NAME_LENGTH_MAX - len(f"{suffix}-{BATCH_COUNT_MAX}")
-        yield f"{base[:length]}{suffix}{at}{namespace}"
+        yield f"{base[:length]}{suffix}{grant_suffix}"
 
 
 def member_name(batch: str, index: int) -> str:
     """Returns the name of job `index` in a batch, keeping any `@GRANT` suffix at the end."""
-    base, at, namespace = batch.partition("@")
-    return f"{base}-{index}{at}{namespace}"
+    base, grant_suffix = split_grant_suffix(batch)
+    return f"{base}-{index}{grant_suffix}"
 
 
 def split_member_name(name: str) -> tuple[str, int]:
@@ -46,11 +47,11 @@ def split_member_name(name: str) -> tuple[str, int]:
     >>> split_member_name("a-b-12"), split_member_name("a-012")
     (('a-b', 12), ('', 0))
     """
-    base, at, namespace = name.partition("@")
+    base, grant_suffix = split_grant_suffix(name)
     batch, _, digits = base.rpartition("-")
     is_index = digits.isascii() and digits.isdigit() and not digits.startswith("0")
     if batch and is_index and len(digits) <= len(str(BATCH_COUNT_MAX)):
-        return batch + at + namespace, int(digits)
+        return batch + grant_suffix, int(digits)
     return "", 0
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
-from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from typing import TYPE_CHECKING, cast
 
+from maxwell.config.job_names import unqualified_name
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.pending_jobs import PendingJobs
@@ -14,7 +15,6 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.engine.subsystems.host_limits import cell_descriptors
 from maxwell.errors import ConfigError, InsufficientEnergy, InternalError
-from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from maxwell._native import Slot

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.grants.job_names import unqualified_name
+from maxwell.config.job_names import unqualified_name
 from maxwell.util.prometheus import histogram_lines, metric_lines
 
 if TYPE_CHECKING:

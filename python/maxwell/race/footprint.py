@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.config.account_names import split_account
+
 if TYPE_CHECKING:
     from maxwell.api.models import Process
 
@@ -26,4 +28,4 @@ class Footprint(msgspec.Struct, frozen=True, kw_only=True):
         """Returns whether a job is one of the race's trials or judges."""
         match = re.fullmatch(rf"{re.escape(self.prefix)}-([1-9][0-9]*)(-judge)?", job.name)
         is_named = match is not None and int(match[1]) <= self.number_max
-        return is_named and job.account.partition("@")[0] == self.account.partition("@")[0]
+        return is_named and split_account(job.account).name == split_account(self.account).name

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.account_names import split_account
 from maxwell.errors import InsufficientEnergy, NodeError, choices_hint
 from maxwell.units import format_energy
 
@@ -78,7 +79,7 @@ class RaceAccount:
         return await close_account(self._node, self.name) if self._is_open else None
 
     async def _status(self) -> Account:
-        name, _, home = self.name.partition("@")
+        name, home = split_account(self.name)
         accounts = await self._node.accounts()
         for account in accounts:
             if account.name == name and home in ("", account.node):

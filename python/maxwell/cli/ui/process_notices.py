@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.vm_progress import vm_line
 from maxwell.client import requests
+from maxwell.config.account_names import join_account
 from maxwell.errors import MaxwellError
 from maxwell.executor.job_listeners import published_text
 from maxwell.units import format_cost, format_daily_cost
@@ -85,7 +86,7 @@ def _daily_lines(node: SyncNode, process: Process) -> list[str]:
                 f"account {account.name!r} has spent {format_cost(account.spent_today_microusd)} "
                 f"of {format_daily_cost(account.daily_spend_max_microusd)}"
                 for account in node.accounts()
-                if process.account in (account.name, f"{account.name}@{account.node}")
+                if process.account in (account.name, join_account(account.name, account.node or ""))
                 and account.daily_spend_max_microusd is not None
             ]
     return []

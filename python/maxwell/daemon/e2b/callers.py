@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.api import models as api
 from maxwell.api.state_dir import E2B_ENV_FILE
+from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.keys import KEY_PATTERN, JobKey, open_job_key, open_key
 from maxwell.daemon.e2b.node_calls import NodeCalls
@@ -15,7 +16,6 @@ from maxwell.daemon.e2b.sandbox import NotFound, Sandbox, find_sandbox
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import Done, UseSandbox
 from maxwell.errors import MaxwellError
-from maxwell.grants.job_names import qualified_name, unqualified_name
 
 if TYPE_CHECKING:
     from starlette.requests import Request

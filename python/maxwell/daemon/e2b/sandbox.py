@@ -16,10 +16,10 @@ import msgspec
 from maxwell.api import models as api
 from maxwell.api.missing_nodes import MISSING_NODES_HEADER, describe_missing
 from maxwell.api.sandbox_label import HIDDEN_TOKEN, LABEL
+from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.node_calls import successful
 from maxwell.errors import MaxwellError
-from maxwell.grants.job_names import qualified_name, unqualified_name
 
 if TYPE_CHECKING:
     from maxwell.daemon.e2b.node_calls import NodeCalls

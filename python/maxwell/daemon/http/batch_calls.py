@@ -16,9 +16,9 @@ from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.api.models import API, Process
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
+from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.http.internal_request import internal_get
 from maxwell.errors import MaxwellError
-from maxwell.grants.job_names import unqualified_name
 from maxwell.records.call_list import CallGap, ModelCall
 
 if TYPE_CHECKING:

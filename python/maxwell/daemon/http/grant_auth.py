@@ -17,12 +17,12 @@ from starlette.datastructures import Headers, MutableHeaders
 
 from maxwell.api.models import API
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
+from maxwell.config.job_names import qualified_name
 from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
 from maxwell.config.job_rules import requests_vm
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, LimitGrant, MakeGrant
 from maxwell.errors import ConfigError, GrantError, MaxwellError
-from maxwell.grants.job_names import qualified_name
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
 if TYPE_CHECKING:

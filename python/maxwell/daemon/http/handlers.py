@@ -18,6 +18,7 @@ from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.config.batches import member_name
+from maxwell.config.job_names import unqualified_name
 from maxwell.config.umask import umask_hint
 from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
@@ -60,7 +61,6 @@ from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks, Task
 from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.file_trees.tenant_space import tenant_space
-from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

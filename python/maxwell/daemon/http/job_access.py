@@ -8,13 +8,13 @@ import socket
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
+from maxwell.config.job_names import grant_id_of
 from maxwell.daemon.http.exec_connection import ExecConnection
 from maxwell.daemon.http.exec_slots import ExecSlots, Occupant
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT, is_tenant
 from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
 from maxwell.executor.guest_environment import AGENT_PROGRAM
-from maxwell.grants.job_names import SEPARATOR
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -63,7 +63,7 @@ class JobAccess:
         """Authorizes the client, and holds one of the job's slots until `stack` is closed."""
         found = await self._find(name, feature)
         process = found.process
-        grant_id = (process.qualified_name or process.name).partition(SEPARATOR)[2]
+        grant_id = grant_id_of(process.qualified_name or process.name)
         job = Occupant(name, process.pid, grant_id, found.is_tenant)
         stack.callback(await self._slots.acquire(pool, job))
 

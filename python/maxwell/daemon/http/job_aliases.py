@@ -16,12 +16,12 @@ import msgspec
 
 from maxwell.api import models as api
 from maxwell.config.batches import split_member_name
+from maxwell.config.job_names import grant_id_of, has_grant_suffix, qualified_name, unqualified_name
 from maxwell.daemon.http import short_names
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.validation import BODY_BYTES_MAX
 from maxwell.errors import NodeError
-from maxwell.grants.job_names import SEPARATOR, unqualified_name
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -99,7 +99,9 @@ class JobAliasMiddleware:
         An active job keeps its full name unless the short name resolves to that job.
         """
         listed = msgspec.json.decode(data, type=list[api.Process])
-        names = {unqualified_name(p.name) for p in listed if SEPARATOR in p.name and not p.outcome}
+        names = {
+            unqualified_name(p.name) for p in listed if has_grant_suffix(p.name) and not p.outcome
+        }
         taken = _batch_members(names, listed)
         if names:
             retained = await self._list(scope, "processes", b"all=1", list[api.Process])
@@ -112,8 +114,9 @@ class JobAliasMiddleware:
 
         If no matching job is active, returns the name of the most recently submitted match.
         """
-        name, _, tenant = alias.partition(SEPARATOR)
-        narrowed = {**scope, short_names.NAME_PREFIX: name + SEPARATOR}
+        name = unqualified_name(alias)
+        tenant = grant_id_of(alias)  # An alias may abbreviate the ID, or name the grant's holder.
+        narrowed = {**scope, short_names.NAME_PREFIX: qualified_name(name, grant_id="")}
         listed = await self._list(narrowed, "processes", b"all=1", list[api.Process])
         found = [process for process in listed if unqualified_name(process.name) == name]
         found = [process for process in found if process.name != name]
@@ -126,7 +129,7 @@ class JobAliasMiddleware:
         if name != alias:
             grants = await self._list(scope, "grants", b"", list[api.Grant])
             held = {grant.id for grant in grants if grant.holder == tenant}
-            ids = ((process, process.name.partition(SEPARATOR)[2]) for process in found)
+            ids = ((process, grant_id_of(process.name)) for process in found)
             found = [p for p, id_ in ids if id_ in held or _is_abbreviation(tenant, id_)]
         active = [process for process in found if process.outcome is None]
         found.sort(key=lambda process: (process.submitted_at, process.pid))

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from starlette.datastructures import MutableHeaders
 
 from maxwell.api import models as api
+from maxwell.config.job_names import has_grant_suffix, unqualified_name
 from maxwell.daemon.http.responses import encode
-from maxwell.grants.job_names import SEPARATOR, unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container
@@ -26,7 +26,7 @@ _QUALIFIED_NAME: Final = re.compile(rb'"name":"[^"@]*@')
 
 
 def _shorten(process: api.Process, *, is_ambiguous: bool = False) -> api.Process:
-    if SEPARATOR not in process.name:
+    if not has_grant_suffix(process.name):
         return process
     name = process.name if is_ambiguous else unqualified_name(process.name)
     return replace(process, name=name, qualified_name=process.name)

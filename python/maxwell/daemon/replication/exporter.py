@@ -10,7 +10,8 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
-from maxwell.daemon.replication.replica import encode, replica_name, task_key
+from maxwell.config.account_names import split_account
+from maxwell.daemon.replication.replica import encode, task_key
 from maxwell.daemon.replication.task_exporter import TaskExporter
 from maxwell.daemon.rpc.ledger_messages import OWN
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -101,7 +102,7 @@ class LedgerExporter:
 
     def home_of(self, account: str) -> str:
         """Returns the home of an account or grant in this node's ledger."""
-        return self._ledger.grants.payer_of(account).partition("@")[2]
+        return split_account(self._ledger.grants.payer_of(account)).home
 
     def snapshot(self, home: str) -> Rows:
         """Returns all rows of a home. The first call starts the tracking of changes."""
@@ -179,25 +180,27 @@ class LedgerExporter:
         rows = [("leased", a, (day, max(0, n - active_credits(a)))) for a, n in drawn.items()]
         rows += [("in_flight", a, (day, n, microusd[a])) for a, n in calls.items()]
         return {
-            (self.home_of(account), f"{field}/{replica_name(account)}"): encode(value)
+            (self.home_of(account), f"{field}/{split_account(account).name}"): encode(value)
             for field, account, value in rows
         }
 
     def _named(self, field: str, account: str, value: object) -> _Row:
-        return self.home_of(account), f"{field}/{replica_name(account)}", value
+        return self.home_of(account), f"{field}/{split_account(account).name}", value
 
     def _balance(self, key: str, credits: int) -> _Row:
         kind, name = balance_key(key)
         return self._named("balances", str(name), credits) if kind == "account" else None
 
     def _account(self, name: str, row: AccountRow) -> _Row:
-        return None if replica_name(name) == DEFAULT_ACCOUNT else self._named("accounts", name, row)
+        if split_account(name).name == DEFAULT_ACCOUNT:
+            return None
+        return self._named("accounts", name, row)
 
     def _grant(self, name: str, row: GrantRow) -> _Row:
-        return self._named("grants", name, replace(row, payer=replica_name(row.payer)))
+        return self._named("grants", name, replace(row, payer=split_account(row.payer).name))
 
     def _calls(self, share: str, row: RemoteCallsRow) -> _Row:
-        public = replace(row, payer=replica_name(row.payer))
+        public = replace(row, payer=split_account(row.payer).name)
         return self.home_of(row.payer), f"calls/{share}", public
 
     def _total(self, batch: str, total: TotalSpend) -> _Row:
@@ -210,11 +213,12 @@ class LedgerExporter:
         if account.startswith(HOSTED_PREFIX):
             return None
         home = self.home_of(row.payer or account)
-        return home, f"{field}/{replica_name(key)}", replace(row, payer=replica_name(row.payer))
+        public = replace(row, payer=split_account(row.payer).name)
+        return home, f"{field}/{split_account(key).name}", public
 
     def _template(self, _number: int, template: BatchTemplate) -> _Row:
         config = template.config
-        public = replace(config, account=replica_name(config.account), env=(), guest_env=())
+        public = replace(config, account=split_account(config.account).name, env=(), guest_env=())
         if not template.cluster_job:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
@@ -246,7 +250,8 @@ class LedgerExporter:
 
 def _public(status: Process) -> Process:
     """Omits the arguments and labels, because those of pinned work must stay on its node."""
-    account, program = replica_name(status.account), status.what.partition(" ")[0]
+    account = split_account(status.account).name
+    program = status.what.partition(" ")[0]
     status = replace(status, sandbox=msgspec.UNSET)
     return replace(
         status, account=account, what=program, quoted="", node=msgspec.UNSET, call_wait=None

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import astuple
 
+from maxwell.config.account_names import split_account
 from maxwell.daemon.replication.offline_shares import SHARE_FIELDS, Floor, floors
 from maxwell.daemon.replication.replica import decode_replica
 from maxwell.daemon.rpc.ledger_messages import OWN, apply_changes
@@ -107,7 +108,7 @@ class OfflineGuard:
         blocked = {
             account
             for account in unspent
-            if (home := ledger.grants.payer_of(account).partition("@")[2]) in offline
+            if (home := split_account(ledger.grants.payer_of(account)).home) in offline
             and (home != OWN or not self._has_share(account, unspent))
         }
         return {
@@ -122,7 +123,7 @@ class OfflineGuard:
         return (
             not config.home_node
             and ledger.batch_totals.remaining_microusd(config.cluster_batch) is not None
-            and ledger.grants.payer_of(config.account).partition("@")[2] in offline
+            and split_account(ledger.grants.payer_of(config.account)).home in offline
         )
 
     def _has_share(self, account: str, unspent: Counter[str]) -> bool:

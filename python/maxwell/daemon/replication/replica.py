@@ -8,6 +8,7 @@ import msgspec
 
 from maxwell.api.daily_usage import UsageRow, usage_key
 from maxwell.api.models import Process
+from maxwell.config.account_names import join_account
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.database import decode_path, encode_path
 from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
@@ -110,9 +111,4 @@ def task_key(batch: str, index: int) -> str:
 
 def local_name(account: str, home: str) -> str:
     """Returns the name of a home's account in the holder's ledger. Grants keep their names."""
-    return f"{account}@{home}" if home and not account.startswith(PREFIX) else account
-
-
-def replica_name(account: str) -> str:
-    """Reverses `local_name`."""
-    return account.partition("@")[0]
+    return account if account.startswith(PREFIX) else join_account(account, home)

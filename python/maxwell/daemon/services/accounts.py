@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.api.models import Supply
+from maxwell.config.account_names import is_qualified, join_account, split_account
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.errors import ConfigError, InsufficientEnergy, NodeError, choices_hint
@@ -51,11 +52,11 @@ class AccountManager:
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
             self._dollar_payers.put(name, _default_of(name), row.floor_credits)
-            self._shares[name] = row.share_ppm if has_income or "@" in name else 0
-            if row.is_brought and "@" not in name:
+            self._shares[name] = row.share_ppm if has_income or is_qualified(name) else 0
+            if row.is_brought and not is_qualified(name):
                 self._last_used_s[name] = self._checked_s
         if has_income:
-            own = (ppm for name, ppm in self._shares.items() if "@" not in name)
+            own = (ppm for name, ppm in self._shares.items() if not is_qualified(name))
             self._shares[DEFAULT_ACCOUNT] = PPM - sum(own)
         self._divide_income()
 
@@ -66,7 +67,7 @@ class AccountManager:
         shares = self._shares | dict.fromkeys(defaults, part_ppm)
         shares[DEFAULT_ACCOUNT] += self._shares[DEFAULT_ACCOUNT] % len(defaults)
         for name, ppm in self._shares.items():
-            if "@" in name and name not in defaults:
+            if is_qualified(name) and name not in defaults:
                 shares[name] = min(part_ppm * ppm // PPM, shares.get(_default_of(name), 0))
                 if shares[name]:
                     shares[_default_of(name)] -= shares[name]
@@ -92,7 +93,7 @@ class AccountManager:
             self._forget(name)
             return
         row, self._shares[name] = replace(row, number=self._new_number()), row.share_ppm
-        if "@" not in name:
+        if not is_qualified(name):
             row = replace(row, share_ppm=min(row.share_ppm, self._shares[DEFAULT_ACCOUNT]))
             self._shares[name] = row.share_ppm
             self._shares[DEFAULT_ACCOUNT] -= row.share_ppm
@@ -175,7 +176,7 @@ class AccountManager:
         ledger, source = self._engine.economy.ledger, _default_of(self.require(name))
         if source == name or ledger.balance(source) < credits:
             source = DEFAULT_ACCOUNT
-        if "@" in name or ledger.held_remotely[source]:
+        if is_qualified(name) or ledger.held_remotely[source]:
             self.require_funds(source, credits)
         ledger.move(source, name, credits)
         if name in self._dollar_payers:
@@ -318,7 +319,7 @@ class AccountManager:
 
     def _forget(self, name: str) -> None:
         share_ppm = self._shares.pop(name)
-        self._shares[DEFAULT_ACCOUNT] += 0 if "@" in name else share_ppm
+        self._shares[DEFAULT_ACCOUNT] += 0 if is_qualified(name) else share_ppm
         self._last_used_s.pop(name, None)
         del self._rows[name]
         self._dollar_payers.put(name, "", None)
@@ -408,7 +409,7 @@ class AccountManager:
 
     def _shares_of_cap(self, name: str) -> int:
         """An adoption must not make the savings of this node's own accounts expire."""
-        return self._income_ppm[name] if "@" in name else self._shares[name]
+        return self._income_ppm[name] if is_qualified(name) else self._shares[name]
 
     def expire_income(self) -> None:
         """Removes credits in excess of one hour's income from each account that receives income.
@@ -425,14 +426,13 @@ class AccountManager:
                 limit = self._income_cap(name) + (spared if name == DEFAULT_ACCOUNT else 0)
                 if (surplus := ledger.balance(name) - limit) > 0:
                     recent = economy.recent_income[name]
-                    ledger.expire(name, min(surplus, recent) if "@" in name else surplus)
+                    ledger.expire(name, min(surplus, recent) if is_qualified(name) else surplus)
         economy.recent_income.clear()
 
 
 def _default_of(name: str) -> str:
     """Returns the default account of an account's home. An adopted account is `NAME@HOME`."""
-    _, separator, home = name.partition("@")
-    return DEFAULT_ACCOUNT + separator + home
+    return join_account(DEFAULT_ACCOUNT, split_account(name).home)
 
 
 def credit_supply(engine: AuctionEngine) -> Supply:

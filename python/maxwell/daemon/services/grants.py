@@ -19,6 +19,8 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
+from maxwell.config.account_names import join_account, split_account
+from maxwell.config.job_names import qualified_name
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -26,7 +28,6 @@ from maxwell.daemon.services.tenants import check_tenant_capacity, paused_bytes,
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
-from maxwell.grants.job_names import qualified_name
 from maxwell.grants.token import (
     PREFIX,
     Grant,
@@ -109,7 +110,7 @@ class GrantManager:
         # A database from 0.1.0 can be over the limit: it lists settled reservations for a year.
         self._revoked.keep_smallest(REVOKED_KEPT)
         self._revocations: dict[str, tuple[str, int]] = {
-            key.partition("@")[0]: (key, expires_s)
+            split_account(key).name: (key, expires_s)
             for key, expires_s in self._revoked.load().items()
         }
         """The table key (`ID` or `ID@HOME`) and original expiry of each revoked grant, by ID."""
@@ -245,8 +246,8 @@ class GrantManager:
         self._ledger.grants.revoke(name)
         if name in self._active and not self._active[name].is_reservation:
             expires_s = self._ledger.grants[name].expires_s or 0
-            _, separator, home = record.account.partition("@")
-            self.put_revoked(record.id + separator + home, expires_s)
+            home = split_account(record.account).home
+            self.put_revoked(join_account(record.id, home), expires_s)
         self._expire()
         return record
 
@@ -290,7 +291,7 @@ class GrantManager:
 
     def put_revoked(self, key: str, expires_s: int | None) -> None:
         """Records or forgets a revocation."""
-        id_ = key.partition("@")[0]
+        id_ = split_account(key).name
         if expires_s is None:
             self._revocations.pop(id_, None)
             del self._revoked[key]

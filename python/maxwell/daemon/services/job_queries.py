@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.abridged_text import listed_bytes_max
 from maxwell.api.batch_totals import with_batch_totals
+from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.process_status_views import (
     explain_process,
@@ -20,7 +21,6 @@ from maxwell.errors import (
     choices_hint,
     near_miss,
 )
-from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from maxwell.api import models as api

@@ -10,13 +10,13 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config import ProcessConfig
+from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
 from maxwell.daemon.rpc.messages import KeyAccess
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.tenants import provider_environment
 from maxwell.engine.drivers.model_calls.key_driver import IDLE, NO_WORKLOAD, KeyDriver, is_busy
 from maxwell.errors import ConfigError, NodeError
-from maxwell.grants.job_names import qualified_name, unqualified_name
 from maxwell.grants.token import grant_of
 from maxwell.records.job_usage import JobUsage
 from maxwell.units import NS_PER_S

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import astuple, replace
 
 from maxwell.api.daily_usage import Used
+from maxwell.config.account_names import split_account
 from maxwell.daemon.services.remote_call_queue import RemoteCallQueue
 from maxwell.daemon.storage.state import RemoteCallsRow
 from maxwell.market.daily_limits import DAY_S
@@ -85,7 +86,7 @@ class RemoteCallManager:
     def drop(self, home: str) -> None:
         """Forgets the calls of a home whose ledger is replaced, or moves to another node."""
         for share, payer in self.payers.items():
-            if payer.partition("@")[2] == home:
+            if split_account(payer).home == home:
                 self._forget(share)
 
     def put(self, share: str, row: RemoteCallsRow) -> None:

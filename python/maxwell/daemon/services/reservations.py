@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
+from maxwell.config.account_names import join_account, split_account
 from maxwell.daemon.rpc.batch_messages import (
     CallAnswers,
     ExtendGrant,
@@ -111,13 +112,13 @@ class ReservationManager:
 
     def _require_home(self, home: str) -> None:
         """Only the holder of the accounts knows that a missing share has been settled."""
-        self._accounts.require(f"{DEFAULT_ACCOUNT}@{home}" if home else DEFAULT_ACCOUNT)
+        self._accounts.require(join_account(DEFAULT_ACCOUNT, home))
 
     def _list(self, home: str) -> dict[str, int]:
         return {
             name.removeprefix(PREFIX) + suffix: credits
             for name, row in self._grants.rows.items()
-            if row.payer.partition("@")[2] == home
+            if split_account(row.payer).home == home
             for suffix, credits in row.shares.items()
         }
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.config.account_names import join_account
 from maxwell.config.cores import check_cores
 from maxwell.config.proof_reward_options import is_proof
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
@@ -56,7 +57,7 @@ class ResourceCatalog:
                     f"{subject} is available only on node {owner}, which tracks its payments",
                     code="MX1008",
                     hint=f"submit to node {owner}, or use one of its accounts, such as "
-                    f"`--account default@{owner}`",
+                    f"`--account {join_account('default', owner)}`",
                 )
 
     def check_recovered(self, process: ProcessConfig, models: Collection[str]) -> None:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.config.batches import batch_names, is_member_name, member_name
+from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
@@ -33,7 +34,6 @@ from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
-from maxwell.grants.job_names import unqualified_name
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
 

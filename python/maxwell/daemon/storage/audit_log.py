@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
+from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.storage.recovery import lost_receipt_values
 from maxwell.engine.core.process_state import NODE_CRASH
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
-from maxwell.grants.job_names import unqualified_name
 from maxwell.receipts.cbor import encode
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.last_hash_lookup import last_statement_hash

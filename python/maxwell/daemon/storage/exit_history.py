@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.config.job_names import has_grant_suffix, unqualified_name
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, ArchiveRow, ExitArchive
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.errors import NodeError
-from maxwell.grants.job_names import SEPARATOR, unqualified_name
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -107,7 +107,9 @@ class ExitHistory:
         if prefix:
             older = self._read(lambda archive: archive.by_prefix(prefix, EXITED_HISTORY_MAX))
         else:
-            names = sorted({unqualified_name(name) for name in active_names if SEPARATOR in name})
+            names = sorted(
+                {unqualified_name(name) for name in active_names if has_grant_suffix(name)}
+            )
             older = [exited for name in names if name in self and (exited := self.find(name))]
         older = [exited for exited in older if exited.process.pid not in self.recent]
         listed = (exited.process for exited in (*older, *self.recent.values()))

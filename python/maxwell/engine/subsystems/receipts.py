@@ -14,11 +14,11 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.batches import INDEX_VARIABLE
+from maxwell.config.job_names import unqualified_name
 from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT, ProcessConfig
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
-from maxwell.grants.job_names import unqualified_name
 from maxwell.receipts.fields import (
     CREDITS,
     ENERGY,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.account_names import split_account
 from maxwell.config.schema import FUNDS_UJ_DEFAULT
 from maxwell.gateway.engine.scheduling.job_calls import TURN_UJ
 from maxwell.units import PPM
@@ -90,7 +91,7 @@ def _payers(entry: ProcessEntry, economy: Economy) -> tuple[Hashable, ...]:
     """Returns the account and the root grant of a job, without the account that jobs share."""
     config, common = entry.config, economy.common_account
     if config.home_account:
-        is_common = config.home_account.partition("@")[0] == common
+        is_common = split_account(config.home_account).name == common
         return () if is_common else ((config.home_node, config.home_account),)
     account = economy.payer_of(config.account)
     grant = economy.ledger.grants.root_account(config.account)
