@@ -4,6 +4,9 @@ Each attempt is a shell script that pays a mock a tenth of the recorded cost, in
 the same maximum. The records are from OpenHands/openhands-index-results at 3015ac6 (MIT). A file
 maps each model to its tasks, and a task is a list of `[solved, dollars]`.
 
+The baseline is the best affordable model: of all recorded models, the most accurate one that can
+attempt every task within the budget. It is computed from the records, and needs no judge.
+
 `python benches/escalation.py [DATA…] [--smoke] [--outcomes DIRECTORY]`
 """
 
@@ -31,6 +34,8 @@ MODELS: Final = {
     "oh-gaia": ("MiniMax-M2.5", "Qwen3.6-Plus", "Kimi-K2.6", "claude-fable-5"),
 }
 TARGET_PERCENT: Final = {"oh-swe": 89, "oh-swt": 88}
+BUDGET_DIVISOR: Final = 4
+"""The budget is a quarter of the cost of top, the last step's model."""
 MICROUSD_PER_RECORDED_USD: Final = 100_000
 TOKEN_MICROUSD: Final = 10
 PROMPT_LENGTH: Final = 60
@@ -68,6 +73,14 @@ class Attempt(NamedTuple):
         return sum(PROMPT_MICROUSD + TOKEN_MICROUSD * count for count in self.tokens)
 
 
+class ModelScore(NamedTuple):
+    """The result of giving every task to one model, once."""
+
+    model: str
+    solved: int
+    cost_microusd: int
+
+
 def attempt(is_solved: bool, dollars: float) -> Attempt:
     """Splits a recorded cost over calls."""
     cost = round(dollars * MICROUSD_PER_RECORDED_USD)
@@ -76,13 +89,30 @@ def attempt(is_solved: bool, dollars: float) -> Attempt:
     return Attempt(bool(is_solved), [(tokens + n) // calls for n in range(calls)])
 
 
-def recorded(directory: Path, name: str) -> list[list[Attempt]]:
-    """Returns each task's attempt on each step. A missing one fails at its model's mean cost."""
-    runs, steps = json.loads(gzip.decompress((directory / f"{name}.json.gz").read_bytes())), []
-    for model in MODELS[name]:
-        missing = (False, mean(task[0][1] for task in runs[model] if task))
-        steps.append([attempt(*(task[0] if task else missing)) for task in runs[model]])
-    return [list(task) for task in zip(*steps, strict=True)]
+def recorded(directory: Path, name: str) -> dict[str, list[Attempt]]:
+    """Returns each model's attempt at each task. A missing one fails at its model's mean cost."""
+    records = json.loads(gzip.decompress((directory / f"{name}.json.gz").read_bytes()))
+    runs: dict[str, list[Attempt]] = {}
+    for model, tasks in records.items():
+        missing = (False, mean(task[0][1] for task in tasks if task))
+        runs[model] = [attempt(*(task[0] if task else missing)) for task in tasks]
+    return runs
+
+
+def score(model: str, attempts: list[Attempt]) -> ModelScore:
+    """Adds up a model's attempts."""
+    solved = sum(one.is_solved for one in attempts)
+    cost_microusd = sum(one.cost_microusd for one in attempts)
+    return ModelScore(model, solved, cost_microusd)
+
+
+def best_affordable(runs: dict[str, list[Attempt]], total_microusd: int) -> ModelScore:
+    """Returns the most accurate model that the total covers. The cheaper one wins a tie."""
+    scores = [score(model, attempts) for model, attempts in runs.items()]
+    affordable = [one for one in scores if one.cost_microusd <= total_microusd]
+    if not affordable:
+        raise ValueError(f"no model can attempt every task for {usd(total_microusd)}")
+    return max(affordable, key=lambda one: (one.solved, -one.cost_microusd))
 
 
 def ideal(tasks: list[list[Attempt]], total_microusd: int) -> tuple[set[int], int]:
@@ -123,9 +153,28 @@ def replay(tasks: list[list[Attempt]], total_microusd: int, policy: str) -> tupl
         return solved, provider.invoice.total_microusd
 
 
-def compare(name: str, tasks: list[list[Attempt]]) -> None:
+def report_baseline(name: str, runs: dict[str, list[Attempt]], total_microusd: int) -> None:
+    """Reports what the best affordable model solves and spends."""
+    best = best_affordable(runs, total_microusd)
+    emit(
+        f"escalation.{name}.quarter_affordable",
+        100 * best.solved / len(runs[best.model]),
+        "%",
+        what=f"`{name}`, a quarter: solved by the best affordable model, as recorded",
+        more={
+            "model": best.model,
+            "invoice_microusd": best.cost_microusd,
+            "total_microusd": total_microusd,
+        },
+    )
+
+
+def compare(name: str, runs: dict[str, list[Attempt]], models: tuple[str, ...]) -> None:
     """Reports each policy with a quarter of top's cost, and escalation with all of it."""
+    steps = [runs[model] for model in models]
+    tasks = [list(task) for task in zip(*steps, strict=True)]
     top_microusd = sum(task[-1].cost_microusd for task in tasks)
+    budget_microusd = top_microusd // BUDGET_DIVISOR
 
     def report(key: str, value: float, unit: str, what: str, **more: object) -> None:
         emit(f"escalation.{name}.{key}", value, unit, what=f"`{name}`, {what}", **more)
@@ -140,14 +189,15 @@ def compare(name: str, tasks: list[list[Attempt]]) -> None:
     what = "top's cost: difference from the ideal replay"
     report("task_error", len(solved ^ best[0]), "tasks", what, target=0)
     report("cost_error", abs(cost - best[1]), "µUSD", what, target=0)
-    share("ideal", len(ideal(tasks, top_microusd // 4)[0]), "a quarter: solved in the ideal replay")
+    share("ideal", len(ideal(tasks, budget_microusd)[0]), "a quarter: solved in the ideal replay")
     labels = {"escalate": "with `--escalate`", "chain": "by a shell's chain", "top": "by top alone"}
     for policy, label in labels.items():
-        solved, cost = replay(tasks, top_microusd // 4, policy)
-        more = {"invoice_microusd": cost, "total_microusd": top_microusd // 4}
+        solved, cost = replay(tasks, budget_microusd, policy)
+        more = {"invoice_microusd": cost, "total_microusd": budget_microusd}
         least = TARGET_PERCENT.get(name) if policy == "escalate" else None
         what = f"a quarter: solved {label}"
         share(f"quarter_{policy}", len(solved), what, minimum=least, more=more)
+    report_baseline(name, runs, budget_microusd)
 
 
 def main() -> None:
@@ -162,10 +212,14 @@ def main() -> None:
         parser.error(f"unknown data: {min(unknown)}")
     emit_machine()
     if options.smoke:
-        compare("smoke", [[attempt(n > 1, 0.05), attempt(n > 0, 1)] for n in range(8)])
+        runs = {
+            "cheap": [attempt(n > 1, 0.05) for n in range(8)],
+            "top": [attempt(n > 0, 1) for n in range(8)],
+        }
+        compare("smoke", runs, ("cheap", "top"))
         return
     for name in options.data or MODELS:
-        compare(name, recorded(options.outcomes, name))
+        compare(name, recorded(options.outcomes, name), MODELS[name])
 
 
 if __name__ == "__main__":

@@ -48,6 +48,7 @@ class Measurement(msgspec.Struct, frozen=True):
     peer: str | None = None
     peer_value: float | None = None
     row: str | None = None
+    model: str | None = None
     invoice_microusd: int | None = None
     total_microusd: int | None = None
 

@@ -17,7 +17,7 @@ ROWS: Final = (
     ("gateway", "gateway.adds_to_call_p50", "Latency added to a model call, p50",
      "for the direct call"),
     ("active_agents", "active_agents.capacity",
-     "Streaming agents with a median first byte under 250 ms", "with nginx"),
+     "Streaming agents with a median first byte under 250 ms, of at most 2,000 tried", "with nginx"),
     ("active_agents", "active_agents.anthropic.cpu", "CPU time of a streamed Anthropic call",
      "with nginx"),
     ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
@@ -35,14 +35,14 @@ REPLAYS: Final = (
 """The name, label and number of tasks of each data set in `benches/escalation.py`."""
 POLICIES: Final = {
     "escalate": "`--escalate`",
+    "affordable": "Best affordable model",
     "chain": "All models in turn, task by task",
-    "top": "Best model alone",
 }
 MICROUSD_PER_RECORDED_USD: Final = 100_000
 """The replay pays its mock a tenth of each recorded cost."""
 
 
-def tasks_per_dollar() -> Iterator[str]:
+def solved_within_budget() -> Iterator[str]:
     """Yields the lines of the table of replays, in the dollars of the original runs."""
     results = {one.bench: one for one in read_results("escalation", RESULTS_FILE)[1]}
     yield f"| Benchmark | Tasks | Budget | {' | '.join(POLICIES.values())} |"
@@ -60,7 +60,9 @@ def _replay_cell(run: Measurement, tasks: int) -> str:
     assert run.invoice_microusd is not None
     solved = tasks * run.value / 100
     assert abs(solved - round(solved)) < 0.01, f"BUG: {run.bench} did not have {tasks} tasks"
-    return f"{solved * MICROUSD_PER_RECORDED_USD / run.invoice_microusd:.2f} ({run.value:.0f} %)"
+    spent_usd = run.invoice_microusd / MICROUSD_PER_RECORDED_USD
+    cell = f"{run.value:.0f} % for {spent_usd:.0f} USD"
+    return cell if run.model is None else f"{cell} ({run.model})"
 
 
 def headline_figures() -> Iterator[str]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from docgen import DOCS, REPOSITORY
 from docgen.benchmark_tables import render_benchmark
 from docgen.cli_reference import error_codes, subcommands
-from docgen.headline_figures import headline_figures, tasks_per_dollar
+from docgen.headline_figures import headline_figures, solved_within_budget
 from docgen.python_reference import python_api
 from docgen.report_schema import report_schema
 
@@ -40,8 +40,8 @@ GENERATORS: Final[Mapping[str, Callable[..., Iterable[str]]]] = {
     "include": include,
     "python": python_api,
     "report-schema": report_schema,
+    "solved-within-budget": solved_within_budget,
     "subcommands": subcommands,
-    "tasks-per-dollar": tasks_per_dollar,
 }
 
 

@@ -70,7 +70,7 @@ _LOOP_RULE: Final = (
 
 
 _SPEND_RULE: Final = (
-    "A model call that could exceed a dollar limit is refused. The command is stopped if it then "
+    "A model call that a dollar limit cannot cover is refused. The command is stopped if it then "
     "fails, or only repeats the call or keeps running for 30 seconds with its limit exhausted. "
     "With `--on-spend-max pause`, it waits for a higher limit while it can pay for its memory."
 )
