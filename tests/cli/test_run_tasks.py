@@ -14,9 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.cli.commands.why import _newest_run
 from maxwell.cli.run_tasks import _warn_if_exposed
-from maxwell.client.task_list import read_task_list
 from maxwell.records.run_directory import RunDirectory
 from support.program import HANG_S, REPOSITORY, assert_refused, await_true, maxwell, started
 

@@ -156,7 +156,7 @@ def client_submission(
     """Builds the submission for a call of `submit`, first reading its tasks."""
     is_command = not isinstance(target, str | os.PathLike)
     if terms.get("tasks") is not None:
-        from maxwell.client.task_list import make_base_directory, read_task_list
+        from maxwell.batch.task_lists.reader import make_base_directory, read_task_list
 
         words = [*(target if is_command else [target]), *terms.get("args", ())]
         tasks = read_task_list([*map(str, words)], terms, on_warning)

@@ -142,7 +142,7 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
     if options["tasks"] is not None:
-        from maxwell.client.task_list import read_task_list
+        from maxwell.batch.task_lists.reader import read_task_list
 
         words = [target, *options["args"]]
         terms["tasks"] = read_task_list(words, terms, print_warning, assigned)
@@ -215,7 +215,7 @@ def _command_submission(
 
         is_known = not requests_vm(terms)  # A VM looks the program up in its image.
         if (tasks := cast("TaskList | None", terms.get("tasks"))) is not None:
-            from maxwell.client.task_list import make_base_directory
+            from maxwell.batch.task_lists.reader import make_base_directory
             from maxwell.config.tasks import task_template
 
             template = task_template(tasks.columns, terms.get("escalate"))

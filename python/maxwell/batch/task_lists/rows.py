@@ -75,8 +75,10 @@ def object_rows(
         if not 1 <= len(values) <= COLUMNS_MAX:
             raise task_error(place, f"expected 1 to {COLUMNS_MAX} columns, found {len(values):,}")
         if header is None:
-            yield (header := Row(place, list(values)))
-        if set(values) != (known := set(header.values)):
+            header = Row(place, list(values))
+            yield header
+        known = set(header.values)
+        if set(values) != known:
             if known.isdisjoint(values):
                 raise task_error(place, "the task shares no key with the earlier ones")
             reading.allow_missing(place, known - values.keys())

@@ -7,10 +7,9 @@ import re
 import warnings
 import zipfile
 from datetime import datetime
-from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from maxwell.client.task_rows import Reading, Row, check_length, size_error, task_error
+from maxwell.batch.task_lists.rows import Reading, Row, check_length, size_error, task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import COLUMNS_MAX, LIST_BYTES_MAX
 from maxwell.errors import ConfigError
@@ -27,6 +26,13 @@ _UNCALCULATED: Final = re.compile(
 )
 
 
+class _Sheet(NamedTuple):
+    title: str
+    header: Row
+    records: Iterator[Row]
+    """The rows after the header."""
+
+
 def workbook_records(data: bytes, name: str, reading: Reading) -> Iterator[Row]:
     """Yields the rows of the only visible sheet with values, or with columns that the job names."""
     try:
@@ -35,23 +41,32 @@ def workbook_records(data: bytes, name: str, reading: Reading) -> Iterator[Row]:
 
         warnings.filterwarnings("ignore", module="openpyxl")  # It warns about what saving loses.
         book = openpyxl.load_workbook(archive, read_only=True, data_only=True, keep_links=False)
-        sheets = [
-            (sheet.title, header, rows)
-            for sheet in book.worksheets
-            if sheet.sheet_state == "visible"
-            and (header := next(rows := _sheet_records(sheet, name, reading), None))
-        ]
-        sheets = [one for one in sheets if any(map(reading.is_used, one[1].values))] or sheets
-        if len(sheets) > 1:
-            problem = f"the sheets {sheets[0][0]!r} and {sheets[1][0]!r} could both hold the tasks"
+        sheets = list(_open_sheets(book, name, reading))
+        used = [sheet for sheet in sheets if any(map(reading.is_used, sheet.header.values))]
+        candidates = used or sheets
+        if len(candidates) > 1:
+            first, second = candidates[:2]
+            problem = f"the sheets {first.title!r} and {second.title!r} could both hold the tasks"
             raise task_error(name, problem, f"hide the other sheets, or {_SAVE_HINT}")
-        for _, header, records in sheets:
-            yield from chain([header], records)
+        if candidates:
+            yield candidates[0].header
+            yield from candidates[0].records
     except (ConfigError, ImportError, Warning):
         raise
     except Exception as error:  # openpyxl has no common type for the errors of a damaged file.
         message = f"{name} is damaged, or is not an .xlsx workbook"
         raise ConfigError(message, code="MX1002", hint=_SAVE_HINT) from error
+
+
+def _open_sheets(book: Any, name: str, reading: Reading) -> Iterator[_Sheet]:  # noqa: ANN401
+    """Reads the header of each visible sheet that has values."""
+    for sheet in book.worksheets:
+        if sheet.sheet_state != "visible":
+            continue
+        records = _sheet_records(sheet, name, reading)
+        header = next(records, None)
+        if header is not None:
+            yield _Sheet(sheet.title, header, records)
 
 
 def _unpack(data: bytes, name: str, reading: Reading) -> io.BytesIO:
@@ -89,10 +104,13 @@ def _check_sheet(xml: bytes, name: str, reading: Reading) -> None:
 
 def _sheet_records(sheet: Any, name: str, reading: Reading) -> Iterator[Row]:  # noqa: ANN401
     sheet.reset_dimensions()  # Some programs state too small a size.
-    width, count, has_warned = 0, 0, False
+    width = 0
+    cell_count = 0
+    has_warned = False
     for number, cells in enumerate(sheet.iter_rows(), start=1):
-        place, count = f"{name}:{number}", count + len(cells)
-        if number > _SHEET_ROWS_MAX or count > BATCH_COUNT_MAX * COLUMNS_MAX:
+        place = f"{name}:{number}"
+        cell_count += len(cells)
+        if number > _SHEET_ROWS_MAX or cell_count > BATCH_COUNT_MAX * COLUMNS_MAX:
             raise size_error(place)
         values = ["" if cell.value is None else _text(cell.value) for cell in cells]
         if not any(map(str.strip, values)):

@@ -7,7 +7,7 @@ import re
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from maxwell.client.task_rows import LINE_LENGTH_MAX, Reading, Row, check_length, task_error
+from maxwell.batch.task_lists.rows import LINE_LENGTH_MAX, Reading, Row, check_length, task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import COLUMNS_MAX, VALUE_BYTES_MAX
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 SEPARATOR_LINE: Final = re.compile(r'(?i)"?sep=([^\n"\w])"?[,;\t]*\n')
 _LINE: Final = re.compile(r"[^\n]+\n*|\n+")
 """Includes the empty lines that follow, so that millions of them take no time."""
+_LINE_WITH_VALUE: Final = re.compile(r"(?m)^[^\n]*?[^\s,;][^\n]*")
 _QUOTED: Final = re.compile(r'"[^"]*"')
 _QUOTE_HINT: Final = (
     "the first row names the columns, so remove any title above it; put a value with a separator, "
@@ -41,23 +42,31 @@ def table_rows(records: Iterator[Row], reading: Reading) -> Iterator[Row]:
     named = [index for index, name in enumerate(names) if name]
     top = list(islice(records, _TITLE_ROWS_MAX))
     _check_title(header, top, reading)
-    yield Row(header.place, _numbered(header.place, [names[index] for index in named], reading))
+    columns = [names[index] for index in named]
+    yield Row(header.place, _number_duplicates(header.place, columns, reading))
     for place, cells in chain(top, records):
-        # pandas and R write row numbers in a first column without a name.
-        if not len(cells) <= len(named) == named[-1] + 1 and any(
-            cell.strip() and not (index < len(names) and names[index])
-            for index, cell in enumerate(cells[1:], start=1)
-        ):
+        width = named[-1] + 1
+        is_every_cell_named = len(named) == width and len(cells) <= width
+        if not is_every_cell_named and _has_unnamed_value(cells, names):
             problem = f"a value is in a column that has no name in {header.place}"
             raise task_error(place, problem, _QUOTE_HINT)
-        if len(cells) <= named[-1]:
+        if len(cells) < width:
             if len(cells) == 1:  # It may be a note, or the rest of the previous value.
-                raise task_error(place, f"expected {named[-1] + 1} values, found 1", _QUOTE_HINT)
+                raise task_error(place, f"expected {width} values, found 1", _QUOTE_HINT)
             reading.allow_missing(place, filter(None, names[len(cells) :]))
             cells.extend([""] * (len(names) - len(cells)))
         if len(named) > 1 and [cells[0].lstrip("\ufeff"), *cells[1:]] == header.values:
             raise task_error(place, "the header is repeated", "remove this line")
         yield Row(place, cells if len(cells) == len(named) else [cells[index] for index in named])
+
+
+def _has_unnamed_value(cells: list[str], names: list[str]) -> bool:
+    """Ignores the first column, in which pandas and R write row numbers without a name."""
+    for index, cell in enumerate(cells[1:], start=1):
+        has_name = index < len(names) and names[index] != ""
+        if cell.strip() and not has_name:
+            return True
+    return False
 
 
 def _check_title(header: Row, top: list[Row], reading: Reading) -> None:
@@ -67,7 +76,8 @@ def _check_title(header: Row, top: list[Row], reading: Reading) -> None:
         return
     for place, values in top:
         cells = {cell.strip() for cell in values[:COLUMNS_MAX]}.difference(reading.provided)
-        if any(map(reading.is_used, cells)) or len(_USUAL_NAMES & {*map(str.lower, cells)}) > 1:
+        usual_names = _USUAL_NAMES & {cell.lower() for cell in cells}
+        if any(map(reading.is_used, cells)) or len(usual_names) > 1:
             raise task_error(
                 header.place,
                 f"{' '.join(names).strip()[:80]!r} looks like a title above the header in {place}",
@@ -75,10 +85,11 @@ def _check_title(header: Row, top: list[Row], reading: Reading) -> None:
             )
 
 
-def _numbered(place: str, names: list[str], reading: Reading) -> list[str]:
+def _number_duplicates(place: str, names: list[str], reading: Reading) -> list[str]:
     """Numbers the columns that share a name, so that none of them stands for it."""
     for name in names[:COLUMNS_MAX]:
-        if (count := names.count(name)) > 1 and not reading.is_used(name):
+        count = names.count(name)
+        if count > 1 and not reading.is_used(name):
             reading.warn(f"{place}: {count} columns are named {name[:80]!r}, so they are numbered")
             numbers = iter(range(1, count + 1))
             names = [f"{one}_{next(numbers)}" if one == name else one for one in names]
@@ -88,12 +99,19 @@ def _numbered(place: str, names: list[str], reading: Reading) -> list[str]:
 def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterator[Row]:
     """Yields the CSV or TSV records that have a value."""
     declared = SEPARATOR_LINE.match(text)
-    start, number = (declared.end(), 2) if declared else (0, 1)
-    found = re.compile(r"(?m)^[^\n]*?[^\s,;][^\n]*").search(text, start, LINE_LENGTH_MAX)
-    header, default = found[0] if found else "", "\t" if suffix == ".tsv" else ","
+    start = declared.end() if declared else 0
+    number = 2 if declared else 1
+    found = _LINE_WITH_VALUE.search(text, start, LINE_LENGTH_MAX)
+    header = found[0] if found else ""
+    default = "\t" if suffix == ".tsv" else ","
     separator = declared[1] if declared else find_separator(header, default)
-    may_be_plain = separator == "\t" and suffix != ".csv" and not declared and '"' in text
-    tabs, place, pending = header.count("\t"), f"{name}:{number}", list[str]()
+    separators = header.count(separator)
+    is_padded = separators > 0 and header.count(f"{separator} ") == separators
+    is_tsv = separator == "\t" and suffix != ".csv" and not declared
+    may_be_plain = is_tsv and '"' in text
+    tabs = header.count("\t")
+    place = f"{name}:{number}"
+    pending: list[str] = []  # The lines of the record that is being read.
 
     def lines() -> Iterator[str]:
         for line in _LINE.finditer(text, start):
@@ -104,7 +122,7 @@ def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterato
     reader = csv.reader(
         lines(),
         delimiter=separator,
-        skipinitialspace=0 < header.count(f"{separator} ") == header.count(separator),
+        skipinitialspace=is_padded,
         quoting=csv.QUOTE_NONE if may_be_plain and _is_plain(text, tabs) else csv.QUOTE_MINIMAL,
         strict=True,
     )

@@ -12,8 +12,8 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from maxwell.client.task_json import array_items, read_object
-from maxwell.client.task_rows import (
+from maxwell.batch.task_lists.json_values import array_items, read_object
+from maxwell.batch.task_lists.rows import (
     LINE_LENGTH_MAX,
     TEXT_COLUMN,
     Reading,
@@ -21,7 +21,7 @@ from maxwell.client.task_rows import (
     object_rows,
     size_error,
 )
-from maxwell.client.task_table import SEPARATOR_LINE, find_separator, table_rows, text_records
+from maxwell.batch.task_lists.tables import SEPARATOR_LINE, find_separator, table_rows, text_records
 from maxwell.config.tasks import LIST_BYTES_MAX
 from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError
@@ -34,7 +34,9 @@ _Format: TypeAlias = Literal["table", "json", "text"]
 _FORMATS: Final[dict[str, _Format]] = {
     ".csv": "table", ".tsv": "table", ".jsonl": "json", ".ndjson": "json", ".json": "json",
 }  # fmt: skip
-_SIGNATURES: Final = {
+_ZIP_SIGNATURE: Final = b"PK\x03\x04"
+_GZIP_SIGNATURE: Final = b"\x1f\x8b"
+_UNSUPPORTED_SIGNATURES: Final = {
     b"\xd0\xcf\x11\xe0": "an .xls or encrypted workbook",
     b"PAR1\x15": "a Parquet file",
 }
@@ -56,10 +58,11 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
     Raises:
         ConfigError: MX1002 if the file is not readable, MX1006 if a line is invalid.
     """
-    name, suffix = file_name(path), Path(path.lower().removesuffix(".gz")).suffix
+    name = file_name(path)
+    suffix = Path(path.lower().removesuffix(".gz")).suffix
     data = _read_bytes(path)
-    if data.startswith(b"PK\x03\x04"):
-        from maxwell.client.task_workbook import workbook_records
+    if data.startswith(_ZIP_SIGNATURE):
+        from maxwell.batch.task_lists.workbooks import workbook_records
 
         return table_rows(workbook_records(data, name, reading), reading)
     text = _decode(data, name).removesuffix("\x1a")  # DOS's end-of-file mark.
@@ -85,14 +88,12 @@ def _read_bytes(path: str) -> bytes:
     try:
         data = read_stream(Path("/dev/stdin" if path == "-" else path), LIST_BYTES_MAX)
     except OSError as error:
-        raise ConfigError(
-            f"failed to read tasks from {name}: {error.strerror or error}",
-            code="MX1002",
-            hint="split the list, or pass the names of files instead of their content"
-            if error.errno == errno.EFBIG
-            else "specify a CSV, JSON, Excel or text file, such as tasks.csv",
-        ) from error
-    if data.startswith(b"\x1f\x8b"):
+        hint = "specify a CSV, JSON, Excel or text file, such as tasks.csv"
+        if error.errno == errno.EFBIG:
+            hint = "split the list, or pass the names of files instead of their content"
+        message = f"failed to read tasks from {name}: {error.strerror or error}"
+        raise ConfigError(message, code="MX1002", hint=hint) from error
+    if data.startswith(_GZIP_SIGNATURE):
         try:
             with gzip.open(io.BytesIO(data)) as stream:
                 data = stream.read(LIST_BYTES_MAX + 1)
@@ -104,7 +105,7 @@ def _read_bytes(path: str) -> bytes:
 
 
 def _decode(data: bytes, name: str) -> str:
-    for signature, kind in _SIGNATURES.items():
+    for signature, kind in _UNSUPPORTED_SIGNATURES.items():
         if data.startswith(signature):
             raise ConfigError(f"{name} is {kind}, not text", code="MX1002", hint=_SAVE_HINT)
     try:
@@ -129,18 +130,28 @@ def _detect_format(text: str, suffix: str, is_used: Callable[[str], bool]) -> _F
             is_named = item.startswith("{") and any(map(is_used, read_object("", item)))
             return "json" if is_named or first.rstrip() == "[" else "text"
     if keys is None:
-        separator = find_separator(first, ",")
-        cells = [cell.strip('"') for cell in first[:_SAMPLE_LENGTH].split(separator)]
-        is_prose = any(cell.startswith(" ") for cell in cells)
-        names = {cell.strip() for cell in cells} - {"", TEXT_COLUMN if is_prose else ""}
-        return "table" if any(map(is_used, names)) else "text"
-    is_whole = suffix == ".txt" or is_used(TEXT_COLUMN)
-    return "text" if is_whole and not any(map(is_used, keys)) else "json"
+        return "table" if any(map(is_used, _possible_columns(first))) else "text"
+    if any(map(is_used, keys)):
+        return "json"
+    wants_whole_lines = suffix == ".txt" or is_used(TEXT_COLUMN)
+    return "text" if wants_whole_lines else "json"
+
+
+def _possible_columns(line: str) -> set[str]:
+    """Returns the columns that a line would name if it were the header of a table."""
+    separator = find_separator(line, ",")
+    cells = [cell.strip('"') for cell in line[:_SAMPLE_LENGTH].split(separator)]
+    names = {cell.strip() for cell in cells} - {""}
+    is_prose = any(cell.startswith(" ") for cell in cells)
+    if is_prose:
+        names.discard(TEXT_COLUMN)
+    return names
 
 
 def _lines(text: str, name: str) -> Iterator[tuple[str, str]]:
     """Yields the place and the stripped text of each line that is not blank."""
-    number, offset = 1, 0
+    number = 1
+    offset = 0
     for found in _FILLED_LINE.finditer(text):
         number += text.count("\n", offset, found.start())
         offset = found.end()

@@ -16,7 +16,7 @@ from pathlib import Path
 import openpyxl
 import pytest
 
-from maxwell.client.task_list import read_task_list
+from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.config.tasks import TaskTemplate, check_tasks
 from maxwell.errors import ConfigError
 
@@ -290,7 +290,7 @@ def test_limits_apply_after_decompression():
 
 
 def test_oversize_list_takes_a_few_times_its_size(monkeypatch):
-    monkeypatch.setattr("maxwell.client.task_list.LIST_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("maxwell.batch.task_lists.reader.LIST_BYTES_MAX", 1 << 20)
     rows = ({f"c{n}": str(n) for n in range(200)} for _ in itertools.count())
     tracemalloc.start()
     try:

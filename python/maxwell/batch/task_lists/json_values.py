@@ -6,7 +6,7 @@ import json
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.client.task_rows import LINE_LENGTH_MAX, TEXT_COLUMN, check_length, task_error
+from maxwell.batch.task_lists.rows import LINE_LENGTH_MAX, TEXT_COLUMN, check_length, task_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,25 +23,33 @@ _HINT: Final = (
 
 def array_items(text: str, name: str) -> Iterator[tuple[str, str]]:
     """Yields the place and the text of each item of an array, without decoding all of it."""
-    start, end = _find(_TOKEN, text, text.index("[") + 1), 0
-    line, counted, base, window = 1, 0, 0, ""
-    while text[start : start + 1] != "]":
-        line, counted = line + text.count("\n", counted, start), start
-        if not window or start - base > LINE_LENGTH_MAX:
-            base, window = start, text[start : start + 2 * LINE_LENGTH_MAX]
+    start = _find(_TOKEN, text, text.index("[") + 1)
+    line = 1
+    counted_to = 0
+    # The decoder sees only a window of the text, which bounds the memory for an oversized item.
+    window = ""
+    window_start = 0
+    while not text.startswith("]", start):
+        line += text.count("\n", counted_to, start)
+        counted_to = start
+        if not window or start - window_start > LINE_LENGTH_MAX:
+            window = text[start : start + 2 * LINE_LENGTH_MAX]
+            window_start = start
         try:
-            end = base + _DECODER.raw_decode(window, start - base)[1]
+            _, end_in_window = _DECODER.raw_decode(window, start - window_start)
         except (ValueError, RecursionError) as error:
-            problem = "invalid JSON" if len(text) - base == len(window) else "invalid or large task"
+            is_last_window = window_start + len(window) == len(text)
+            problem = "invalid JSON" if is_last_window else "invalid or large task"
             reason = getattr(error, "msg", error)
             raise task_error(f"{name}:{line}", f"{problem}: {reason}", _HINT) from error
+        end = window_start + end_in_window
         yield f"{name}:{line}", text[start:end]
         start = _find(_TOKEN, text, end)
         if not text.startswith(",", start):
             break
         start = _find(_TOKEN, text, start + 1)
     if text[start:].strip() != "]":
-        line += text.count("\n", counted, start)
+        line += text.count("\n", counted_to, start)
         raise task_error(f"{name}:{line}", "invalid JSON: expected a comma or a final ]", _HINT)
 
 
@@ -54,16 +62,19 @@ def read_object(place: str, text: str) -> dict[str, str]:
         raise task_error(place, f"expected a JSON object or string, found {text[:40]!r}", _HINT)
     check_length(place, len(text))
     try:
-        if isinstance(whole := _DECODER.decode(text), str):
-            return {TEXT_COLUMN: whole}
+        whole = _DECODER.decode(text)
     except (ValueError, RecursionError) as error:
         raise task_error(place, f"invalid JSON: {error}", _HINT) from error
-    values, end = dict[str, str](), 1
+    if isinstance(whole, str):
+        return {TEXT_COLUMN: whole}
+    values: dict[str, str] = {}
+    end = len("{")
     while (start := text.find('"', end)) > 0:
         key, end = _DECODER.raw_decode(text, start)
         if key in values:
             raise task_error(place, f"duplicate key {key[:80]!r}")
-        value, end = _DECODER.raw_decode(text, start := _find(_VALUE, text, end))
+        start = _find(_VALUE, text, end)
+        value, end = _DECODER.raw_decode(text, start)
         values[key] = value if isinstance(value, str) else text[start:end]
     return values
 

@@ -1,0 +1,118 @@
+"""Finds mistakes in how a job uses the columns of its task list."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from unicodedata import normalize
+
+from maxwell.batch.task_lists.rows import TEXT_COLUMN, task_error
+from maxwell.config.escalation import ATTEMPT
+from maxwell.config.tasks import (
+    COLUMN_LENGTH_MAX,
+    VARIABLE_PREFIX,
+    TaskTemplate,
+    column_variables,
+    shell_variable_name,
+    variable_name,
+)
+from maxwell.errors import choices_hint, near_miss
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from maxwell.records.task_results import TaskList
+
+_NAME_IN_BRACES: Final = re.compile(r"(?<!\$)\{( ?[^\W\d][\w \x80-\uffff-]{0,63}|)\}")
+_VARIABLE: Final = re.compile(r"MAXWELL_TASK_\w+")
+_SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh"})
+
+
+def is_used(column: str, text: str) -> bool:
+    """Returns whether a job's text has a column's placeholder or variable."""
+    if not 0 < len(column) <= COLUMN_LENGTH_MAX:
+        return False
+    names = (name for name in (variable_name(column), shell_variable_name(column)) if name in text)
+    has_variable = any(re.search(rf"(?a){name}(?!\w)", text) for name in names)
+    return has_variable or TaskTemplate([column]).is_in(text)
+
+
+def check_names(text: str, columns: Sequence[str], provided: Sequence[str] = ()) -> None:
+    """Raises `ConfigError` if the job tries to use the columns, but would get none of their values.
+
+    Args:
+        provided: the names that have values without being columns.
+    """
+    variables = column_variables(columns)
+    for column in (name for name in columns if not name.isascii()):
+        spelling = shell_variable_name(column)
+        is_shared = spelling not in variables and spelling in _VARIABLE.findall(text)
+        if is_shared or re.search(rf"\$\{{?{variable_name(column)}", text):
+            problem = f"a shell cannot read the column {column!r} from this variable"
+            raise task_error("tasks", problem, _shell_hint(column))
+    if any(is_used(column, text) for column in columns):
+        return
+    written = {f"{{{name}}}": name for name in _NAME_IN_BRACES.findall(text)}
+    written |= {name: name.removeprefix(VARIABLE_PREFIX) for name in _VARIABLE.findall(text)}
+    folded = [normalize("NFKC", column).casefold() for column in columns]
+    words = {word for column in folded for word in re.findall(r"\w{2,}", column)}
+    for shown, name in written.items():
+        key = normalize("NFKC", name).casefold().strip()
+        if any(is_used(other, shown) for other in provided):
+            continue
+        if key == TEXT_COLUMN or key in words or near_miss(key, folded):
+            hint = choices_hint(name, columns)
+            if len(columns) == 1 and "|" in columns[0]:
+                hint = "if | separates the values, add the first line sep=|"
+            elif key == TEXT_COLUMN and TEXT_COLUMN not in folded:
+                hint += " (a list without a header needs the suffix .txt)"
+            raise task_error("tasks", f"{shown} is not a column, and the job uses no other", hint)
+
+
+def _shell_hint(column: str) -> str:
+    if column.isascii():
+        return f'write "${variable_name(column)}" to pass it as text'
+    return f"""pass it as an argument: sh -c '… "$1"' sh '{{{column}}}'"""
+
+
+def name_warnings(text: str, columns: Sequence[str], provided: Sequence[str]) -> Iterator[str]:
+    """Yields warnings about placeholders and variables that get no value, and a missing header."""
+    known = [*columns, *provided]
+    variables = column_variables(columns)
+    used = dict.fromkeys(_VARIABLE.findall(text))
+    has_values = TaskTemplate(list(columns)).is_in(text) or bool(used)
+    for name in dict.fromkeys(_NAME_IN_BRACES.findall(text)):
+        if name not in known and (not has_values or near_miss(name, known)):
+            hint = choices_hint(name, known if near_miss(name, provided) else columns)
+            yield f"{{{name}}} is not a column of the tasks, and stays as it is; {hint}"
+    for name in used:
+        if name not in variables and name not in map(variable_name, provided):
+            yield f"the tasks do not set {name}; {choices_hint(name, variables)}"
+    if numbers := [name for name in columns if re.fullmatch(r"\d[\d./-]*", name)]:
+        yield f"a column is named {numbers[0]!r}; the first row is a header, and is not run"
+
+
+def directory_warnings(directory: str, template: TaskTemplate, tasks: TaskList) -> Iterator[str]:
+    """A new batch counts attempts from 1 again, so it can meet an earlier batch's solutions."""
+    if f"{{{ATTEMPT}}}" not in directory or ATTEMPT in tasks.columns:
+        return
+    for row in tasks.rows:
+        with suppress(OSError, ValueError):
+            path = template.fill([directory], row)[0]
+            if os.listdir(path):
+                yield f"{path} is not empty, so earlier work may count as this batch's solution"
+                return
+
+
+def shell_warnings(words: Sequence[str], tasks: TaskList) -> Iterator[str]:
+    """Yields a warning if a placeholder puts a task's value into a shell script."""
+    match words:
+        case [shell, flags, script, *_] if os.path.basename(shell) in _SHELLS:
+            columns = [name for name in tasks.columns if TaskTemplate([name]).is_in(script)]
+            if columns and re.fullmatch("-[a-z]*c[a-z]*", flags):
+                hint = _shell_hint(columns[0])
+                yield f"the shell runs the value of {{{columns[0]}}} as code; {hint}"
+        case _:
+            pass

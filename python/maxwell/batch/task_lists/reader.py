@@ -1,0 +1,192 @@
+"""Turns the `tasks` option into a checked task list."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Mapping
+from itertools import chain
+from typing import TYPE_CHECKING, TypedDict, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.task_lists.files import file_name, read_rows
+from maxwell.batch.task_lists.placeholders import (
+    check_names,
+    directory_warnings,
+    is_used,
+    name_warnings,
+    shell_warnings,
+)
+from maxwell.batch.task_lists.rows import (
+    TEXT_COLUMN,
+    Reading,
+    Row,
+    object_rows,
+    size_error,
+    task_error,
+)
+from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.config.escalation import ATTEMPT
+from maxwell.config.tasks import (
+    LIST_BYTES_MAX,
+    TaskTemplate,
+    check_columns,
+    row_problem,
+    split_folder,
+    task_template,
+)
+from maxwell.errors import ConfigError
+from maxwell.records.task_results import TaskList
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+
+class TaskTerms(TypedDict, total=False):
+    """The job options that affect how a list is read. The client's `Terms` describes them."""
+
+    tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
+    env: Mapping[str, str] | None
+    cwd: str | os.PathLike[str] | None
+    judge: str | None
+    escalate: str | None
+    carry: bool
+
+
+def read_task_list(
+    words: Sequence[str],
+    terms: TaskTerms,
+    on_warning: Callable[[str], None],
+    variables: Iterable[str] | None = None,
+) -> TaskList:
+    """Reads the `tasks` of a job, and warns about placeholders that are probably mistakes.
+
+    Args:
+        words: the command, or the module and its arguments.
+        terms: the job's options.
+        on_warning: called with each warning.
+        variables: the names in `env` that may have placeholders. By default, they are those
+            whose values do not come from this process's environment.
+
+    Raises:
+        ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large.
+    """
+    source = terms.get("tasks")
+    env = terms.get("env") or {}
+    assert source is not None
+    if isinstance(source, TaskList) and source.variables is not None:
+        variables = source.variables
+    elif variables is None:
+        variables = (name for name, value in env.items() if os.environ.get(name) != value)
+    names = list(variables)
+    directory = os.fspath(terms.get("cwd") or "")
+    judge = terms.get("judge") or ""
+    env_values = [str(env.get(name, "")) for name in names]
+    text = "\0".join([*words, directory, judge, *env_values])
+    provided = [*task_template([], terms.get("escalate")).provided]
+    reading = Reading(lambda column: is_used(column, text), on_warning, provided)
+    if isinstance(source, TaskList):
+        tasks = source
+    elif isinstance(source, str | os.PathLike):
+        path = os.fspath(source)
+        tasks = _collect(read_rows(path, reading), file_name(path), directory)
+        _warn_about_values(tasks, reading)
+    else:
+        tasks = _collect(_python_rows(source, reading), "tasks", directory)
+    template = task_template(tasks.columns, terms.get("escalate"))
+    check_names(text, tasks.columns, provided)
+    for warning in chain(
+        name_warnings(text, tasks.columns, provided),
+        shell_warnings(words, tasks),
+        directory_warnings(directory, template, tasks),
+    ):
+        on_warning(warning)
+    if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
+        on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
+    return replace(tasks, variables=names)
+
+
+def make_base_directory(tasks: TaskList, terms: TaskTerms) -> str:
+    """Returns the part of a working directory before its placeholders, created if there are any."""
+    template = task_template(tasks.columns, terms.get("escalate"))
+    base, below = split_folder(template, os.fspath(terms.get("cwd") or ""))
+    if base and below:
+        try:
+            os.makedirs(base, exist_ok=True)
+        except OSError as error:
+            raise ConfigError(f"cannot create {base}: {error.strerror}", code="MX1015") from error
+    return base
+
+
+def _collect(rows: Iterator[Row], name: str, directory: str) -> TaskList:
+    """Checks each row as it is read, so that a list past a limit is not read to its end."""
+    header = next(rows, None)
+    first = next(rows, None)
+    if header is None or first is None:
+        hint = "the first row of a CSV file names the columns, and each further row is a task"
+        raise task_error(name, "no tasks", hint if header and header.place != name else None)
+    check_columns(header.values, header.place)
+    template = TaskTemplate([])
+    # As JSON, short values take a tenth of the memory.
+    encoded: list[bytes] = []
+    size_bytes = 0
+    for place, values in chain([first], rows):
+        if added := len(header.values) - len(template.columns):
+            check_columns(header.values, place)
+            template = TaskTemplate(list(header.values))
+            template = replace(template, folder=split_folder(template, directory)[1])
+            size_bytes += len(encoded) * added * len(',""')
+        if problem := row_problem(template, values):
+            raise task_error(place, problem)
+        try:
+            encoded.append(msgspec.json.encode(values))
+        except UnicodeEncodeError as error:
+            raise task_error(place, "a value is not valid Unicode") from error
+        size_bytes += len(encoded[-1]) + 1
+        if len(encoded) > BATCH_COUNT_MAX or size_bytes > LIST_BYTES_MAX:
+            raise size_error(place)
+    decoder = msgspec.json.Decoder(list[str])
+    tasks = [decoder.decode(row) for row in encoded]
+    for values in tasks:
+        values.extend([""] * (len(header.values) - len(values)))
+    return TaskList(header.values, tasks)
+
+
+def _warn_about_values(tasks: TaskList, reading: Reading) -> None:
+    """Warns about rows that may not be tasks, such as a total or an object around the list."""
+    used = [index for index, name in enumerate(tasks.columns) if reading.is_used(name)]
+    for number, row in enumerate(tasks.rows, start=1):
+        if empty := [tasks.columns[index] for index in used if row[index] in ("", "null")]:
+            reading.warn(f"task {number} has no value for {empty[0]!r}, and runs anyway")
+            break
+    if len(tasks.rows) == 1 and any(re.match(r'\[\s*[{"]', value) for value in tasks.rows[0]):
+        reading.warn(
+            "the list has one task, which holds an array; to run its items, save it as .json"
+        )
+
+
+def _python_rows(items: Iterable[object], reading: Reading) -> Iterator[Row]:
+    if isinstance(items, Mapping):
+        raise task_error("tasks", "expected a path or a list of tasks, found a mapping")
+    numbered = ((f"tasks[{index}]", item) for index, item in enumerate(items))
+    return object_rows(((at, _python_values(at, item)) for at, item in numbered), reading)
+
+
+def _python_values(place: str, item: object) -> dict[str, str]:
+    if isinstance(item, str | os.PathLike):
+        return {TEXT_COLUMN: _text(cast("object", item))}
+    if not isinstance(item, Mapping):
+        raise task_error(place, f"expected a string or a dict, found {type(item).__name__}")
+    try:
+        return {str(k): _text(v) for k, v in cast("Mapping[object, object]", item).items()}
+    except (TypeError, ValueError, RecursionError) as error:
+        raise task_error(place, f"a value cannot be written as JSON: {error}") from error
+
+
+def _text(value: object) -> str:
+    if isinstance(value, str | os.PathLike):
+        return str.__str__(os.fspath(cast("str | os.PathLike[str]", value)))
+    return json.dumps(value, ensure_ascii=False)
