@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
+from maxwell.units import parse_cost_microusd
 from simulation import faults
 from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Compute, Script, Write
@@ -63,10 +64,10 @@ async def evaluate(world, number):
     if batch.bad_node and batch.bad_node.name not in status.batch.avoided_nodes:
         batch.bad_node = None  # It has failed too few tasks to stand out, so its owner repairs it.
     if status.exit_code and story.run is _remote_calls:
-        status = await _retry_with_too_little(world, batch) or status
+        status = await _try_retry(world, batch, percent=0) or status  # The limit must bind again.
     if status.exit_code:
-        await _retry(world, batch)
-        if (status := await _finish(world, batch)).exit_code:
+        status = await _retry_with_just_enough(world, batch)
+        if status.exit_code:
             world.fail("a retry completes", f"{status.reason}: {status.batch.failures}")
 
 
@@ -336,10 +337,29 @@ async def _has_retryable_task(batch, via):
     return any(task.result.cause not in ("", "node_lost") for task in tasks)
 
 
-async def _retry_with_too_little(world, batch):
-    """A limit must also bind in a retry. Returns None if that is rejected for lack of room."""
+async def _retry_with_just_enough(world, batch):
+    """Retries with the true price of the remaining tasks, which Maxwell cannot know.
+
+    It starts no task with less than the mean cost left, so only cheap tasks may need more.
+    """
+    status = await _try_retry(world, batch, percent=100)
+    if status is not None and (status.cause != "spend_max" or status.batch.failed):
+        return status
+    results = [task.result for task in await world.survivors[0].client.tasks(batch.name)]
+    spent = sum(result.cost_microusd for result in results)
+    confirmed = spent - sum(result.unconfirmed_microusd for result in results)
+    mean = confirmed // max(1, sum(result.outcome == "succeeded" for result in results))
+    left = parse_cost_microusd(batch.options["total_spend_max"], what="total") - spent
+    if left >= mean:
+        world.fail("a retry completes", f"it stops with {left} µUSD, for tasks of {mean} µUSD")
+    await _retry(world, batch, percent=200)
+    return await _finish(world, batch)
+
+
+async def _try_retry(world, batch, *, percent):
+    """Returns the status after a retry, or None if that is rejected for lack of room."""
     try:
-        await _retry(world, batch, percent=0)
+        await _retry(world, batch, percent=percent)
     except MaxwellError as error:
         if error.code != "MX1006":
             raise

@@ -40,6 +40,7 @@ def simulate(*arguments, source=SOURCE, **variables):
         *(pytest.param(seeds, marks=pytest.mark.extended) for seeds in CI_SEEDS[1:]),
         pytest.param("1580", marks=pytest.mark.extended, id="call-of-a-replaced-attempt"),
         pytest.param("1800", marks=pytest.mark.extended, id="exit-under-a-reused-name"),
+        pytest.param("731920", marks=pytest.mark.extended, id="last-task-below-the-mean-cost"),
         *(pytest.param(f"{n}-{n + 19}", marks=pytest.mark.slow) for n in range(18, 80, 20)),
     ],
 )
