@@ -26,8 +26,10 @@ from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus
 from maxwell.gpu.monitor import GpuMonitor
 from maxwell.gpu.readings import POLL_NS, Reading
+from maxwell.observe.explain_linux_process import energy_method
+from maxwell.observe.model_call_format import total_energy_line
 from maxwell.records.energy_cost_pair import NOTHING
-from maxwell.records.model_bill import is_local_server, total
+from maxwell.records.model_bill import total
 from maxwell.util.loopback_address import parse_loopback_address
 from support.model_server import MODEL, model_server
 from support.nvml import nvml
@@ -179,7 +181,24 @@ def test_tariff_and_published_price_take_precedence(server, tmp_path):
     assert published.energy_source.startswith("ecologits")
     assert published.cost_source.startswith("genai-prices")
     assert priced.cost_microusd == 22
-    assert is_local_server(priced.energy_source)
+    assert [bill.energy_kind for bill in (listed, published)] == ["tariff", "published_estimate"]
+    assert priced.energy_kind == "server_cpu"
+
+
+def test_tariff_that_imitates_a_servers_description_is_not_metered(server, tmp_path):
+    source = "server CPU time at 5 W per core, plus GPU energy above idle, within a factor of 3"
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text(f'listed = {{ output_energy = "1 J", source = "{source}" }}')
+    with metering(server, tariff=tariff) as run:
+        ask(run, 0, "listed", max_tokens=2)
+    (bill,) = run.close()
+    assert source in bill.energy_source
+    assert bill.energy_uj == 2 * JOULE
+    basis = SimpleNamespace(method="CPU time")
+    process = SimpleNamespace(models=[bill], metered_by="cgroup", gpu=None, energy_basis=basis)
+    assert energy_method(process) == "CPU time; GPU not counted"
+    assert "uncertainty unknown" in total_energy_line([bill], bill.energy_uj, None, "measured")
+    assert bill.energy_kind == "tariff"
 
 
 def test_unnamed_server_is_not_metered_and_the_option_is_suggested(server):
@@ -265,6 +284,7 @@ def test_gpu_energy_is_billed_labelled_and_limited(server, nvml):
     short, endless = run.close()
     assert KILOJOULE <= short.energy_uj < 1.1 * KILOJOULE
     assert "plus GPU energy above idle, card shared with other processes" in short.energy_source
+    assert short.energy_kind == endless.energy_kind == "server_cpu_gpu"
     assert "gap in GPU readings: lost" in endless.energy_source
     assert endless.truncated == 1
 
@@ -311,6 +331,7 @@ def test_cards_that_may_hide_the_server_are_labelled(server, nvml):
         ask(run, 0)
     (bill,) = run.close()
     assert bill.energy_source.endswith("MIG card not counted, MPS card not counted")
+    assert bill.energy_kind == "server_cpu"
 
 
 def test_crashed_caller_takes_no_share(server):

@@ -8,7 +8,7 @@ from maxwell.observe.limit_advice import cut_notice, higher_limit
 from maxwell.observe.loop_format import loop_text
 from maxwell.observe.model_call_format import call_lines, job_models
 from maxwell.observe.number_format import format_elapsed, joules
-from maxwell.records.model_bill import GPU_SOURCE, total
+from maxwell.records.model_bill import total
 from maxwell.records.reply_record import audited_label
 from maxwell.units import NS_PER_S, format_bytes
 
@@ -147,7 +147,7 @@ def energy_method(process: ProcessRecord) -> str:
     """Says how a process's energy was determined, and what a command's figure leaves out."""
     assert process.energy_basis is not None, "BUG: the record has no energy basis"
     omits_gpu = process.metered_by and process.gpu is None
-    if omits_gpu and any(GPU_SOURCE in model.energy_source for model in process.models):
+    if omits_gpu and any(model.energy_kind == "server_cpu_gpu" for model in process.models):
         return f"{process.energy_basis.method}; GPU counted only for model calls"
     return process.energy_basis.method + ("; GPU not counted" if omits_gpu else "")
 

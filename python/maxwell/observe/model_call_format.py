@@ -5,7 +5,6 @@ Call energy is used outside the command, and is never silently added to the comm
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
@@ -15,15 +14,13 @@ from maxwell.observe.call_table import escaped
 from maxwell.observe.number_format import joules, uncertainty
 from maxwell.observe.rate_limit_format import delay_parts
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
 from maxwell.records.job_usage import NO_USAGE
 from maxwell.records.model_bill import (
-    ESTIMATE_SOURCE,
-    GPU_SOURCE,
     REGISTERED_PROVIDER,
     Bill,
     CallRecord,
     ModelBill,
-    is_local_server,
     omitted_costs,
     total,
 )
@@ -38,9 +35,6 @@ if TYPE_CHECKING:
     from maxwell.records.run_metrics import ProcessRecord
 
 _BILLS_MAX: Final = 3
-_OUTPUT_ONLY_SOURCE: Final = re.compile(rf"{ESTIMATE_SOURCE} \S+, ±")
-"""Matches the `energy_source` of stored bills whose estimate ignored the input."""
-_FACTOR: Final = re.compile(r"within a factor of (\d+)")
 
 
 def fleet_bills(processes: Sequence[ProcessRecord]) -> list[str]:
@@ -131,7 +125,7 @@ def overrun_lines(models: Sequence[ModelBill]) -> list[str]:
     if not (overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd))):
         return []
     cause = "the provider reported more usage"
-    if any(model.overrun_uj and is_local_server(model.energy_source) for model in models):
+    if any(model.overrun_uj and is_local_server(model.energy_kind) for model in models):
         cause = "the model server used more energy"
     return [f"{overrun}, because {cause} than was reserved"]
 
@@ -159,15 +153,15 @@ def total_energy_line(
     """
     sources = Counter({local_accuracy: total_uj})
     for model in models:
-        if model.energy_source and not is_local_server(model.energy_source):
+        if model.energy_kind and not is_local_server(model.energy_kind):
             accuracy = f"{model.energy_source}, uncertainty unknown"
-            if factor := _FACTOR.search(model.energy_source):
-                accuracy = f"estimated, {uncertainty(int(factor[1]) - 1)}"
+            if factor := UNCERTAINTY_FACTORS.get(model.energy_kind):
+                accuracy = f"estimated, {uncertainty(factor - 1)}"
             sources[accuracy] += model.energy_uj
             sources[local_accuracy] -= model.energy_uj
     shown = [(text, uj) for text, uj in sources.most_common() if 100 * uj >= total_uj]
     parts = [f"{joules(uj)} {text}" if shown[1:] else text for text, uj in shown]
-    bound = "at least " if any(m.calls and not m.energy_source for m in models) else ""
+    bound = "at least " if any(m.calls and not m.energy_kind for m in models) else ""
     limit = "" if limit_uj is None else f" of {format_energy(limit_uj)}"
     return f"used {bound}{format_energy(total_uj)}{limit} in total ({'; '.join(parts)})"
 
@@ -206,26 +200,26 @@ def shown_models(process: ProcessRecord) -> list[ModelBill]:
 
 def _location(models: Sequence[ModelBill]) -> str:
     """Describes where the calls used their energy."""
-    remote = [model for model in models if not is_local_server(model.energy_source)]
+    remote = [model for model in models if not is_local_server(model.energy_kind)]
     places = ["on this machine"] if len(remote) < len(models) else []
     if remote:
-        places.append(f"remotely{' (estimated)' if total(remote).energy_source else ''}")
+        places.append(f"remotely{' (estimated)' if total(remote).energy_kind else ''}")
     return " and ".join(places)
 
 
 def omissions(models: Sequence[ModelBill]) -> list[str]:
     """Returns a line that names the costs and energy that the bill leaves out, if there are any."""
     omitted = list(dict.fromkeys(text for m in models for text in omitted_costs(m.cost_source)))
-    estimated = total(m for m in models if _OUTPUT_ONLY_SOURCE.match(m.energy_source))
+    estimated = total(m for m in models if m.energy_kind == "output_estimate")
     for tokens, cause in (
-        (estimated.input_tokens, f"which {ESTIMATE_SOURCE} ignores"),
+        (estimated.input_tokens, "which ecologits ignores"),
         (total(models).unrated_tokens, "for which the tariff file has no input_energy"),
     ):
         if tokens:
             noun = "token" if tokens == 1 else "tokens"
             omitted.append(f"the energy of {tokens:,} input {noun}, {cause}")
-    sources = [m.energy_source for m in models if m.calls and m.provider != REGISTERED_PROVIDER]
-    if any(is_local_server(source) and GPU_SOURCE not in source for source in sources):
+    kinds = [m.energy_kind for m in models if m.calls and m.provider != REGISTERED_PROVIDER]
+    if "server_cpu" in kinds:
         omitted.append("any GPU energy of the model server")
     return [f"not counted: {'; '.join(omitted)}"] if omitted else []
 

@@ -8,8 +8,10 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.energy_kind import EnergyKind, is_local_server, kind_of_old_record
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -17,16 +19,8 @@ if TYPE_CHECKING:
 MODELS_MAX: Final = 200
 """Maximum distinct models per bill. Further names are grouped under `OTHERS`."""
 OTHERS: Final = "(others)"
-LOCAL_SERVER_SOURCE: Final = "server CPU time"
-"""Prefix of the `energy_source` of calls to a metered model server."""
-GPU_SOURCE: Final = "plus GPU energy above idle"
-"""A label in that source if the server's cards were metered too."""
 REGISTERED_PROVIDER: Final = "maxwell"
 """The `provider` of calls to registered transformers, which the gateway runs itself."""
-ESTIMATE_SOURCE: Final = "ecologits"
-"""Prefix of the `energy_source` of estimates for models with published figures."""
-DEFAULT_ESTIMATE_SOURCE: Final = "default estimate"
-"""Prefix of the `energy_source` of all other hosted models."""
 PRICE_AGE_DAYS_MAX: Final = 60
 OLD_PRICES_LABEL: Final = f"over {PRICE_AGE_DAYS_MAX} days old"
 _OMISSION: Final = "without "
@@ -34,11 +28,6 @@ _LABEL_SEPARATOR: Final = "; "
 _LABEL_LENGTH_MAX: Final = 120
 _LABELS_MAX: Final = 8
 """Limit on the labels of a `cost_source`, which quote names that a job or a provider chooses."""
-
-
-def is_local_server(energy_source: str) -> bool:
-    """Returns whether energy was metered from the CPU time of a local model server."""
-    return energy_source.startswith(f"{LOCAL_SERVER_SOURCE} at ")
 
 
 def labelled_source(energy_source: str, labels: Iterable[str]) -> str:
@@ -102,6 +91,7 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     unrated_tokens: int = 0
     """Input tokens whose energy is left out because the tariff file has no `input_energy`."""
     energy_source: str = ""
+    energy_kind: EnergyKind = ""
     cost_source: str = ""
     counted: bool = True
     """Whether the provider reported usage; otherwise the cost is unconfirmed."""
@@ -163,6 +153,10 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     traceparent: str = ""
     """The request's W3C trace context, if it is valid. It is exported, but not logged."""
 
+    def __post_init__(self) -> None:
+        if self.energy_source and not self.energy_kind:
+            force_setattr(self, "energy_kind", kind_of_old_record(self.energy_source))
+
 
 Blocker: TypeAlias = Literal["total", "daily", "grant", "credit", "key"]
 """What stops the calls of other jobs too: a batch's, an account's or a grant's dollar limit, the
@@ -205,6 +199,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         energy_uj: the energy of the calls, according to `energy_source`.
         cost_microusd: the cost of the calls, according to `cost_source`.
         energy_source: the source of the energy estimate; empty if there is none.
+        energy_kind: the kind of that source, for code to branch on.
         cost_source: the source of the price; empty if there is none.
         truncated: number of responses that hit an output token limit set by the gateway.
         discarded: number of calls whose replies were withheld, because they needed more room than
@@ -243,6 +238,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int = 0
     cost_microusd: int = 0
     energy_source: str = ""
+    energy_kind: EnergyKind = ""
     cost_source: str = ""
     truncated: int = 0
     unconfirmed_uj: int = 0
@@ -266,6 +262,10 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     wanted_microusd: int = 0
     last_error: str = ""
 
+    def __post_init__(self) -> None:
+        if self.energy_source and not self.energy_kind:
+            force_setattr(self, "energy_kind", kind_of_old_record(self.energy_source))
+
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
 
@@ -282,9 +282,11 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
             texts["blocker"] = later.blocker
         if later.calls:
             texts["last_error"] = later.last_error
-        if is_local_server(self.energy_source) and is_local_server(later.energy_source):
+        if is_local_server(self.energy_kind) and is_local_server(later.energy_kind):
             labels = self.energy_source.split(", ")[1:]
             texts["energy_source"] = labelled_source(later.energy_source, labels)
+            if self.energy_kind == "server_cpu_gpu":
+                texts["energy_kind"] = self.energy_kind
         if later.cost_source and self.cost_source != later.cost_source:
             earlier = [one for one in cost_labels(self.cost_source) if one != OLD_PRICES_LABEL]
             texts["cost_source"] = labelled_cost(texts["cost_source"], earlier)
@@ -306,6 +308,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
 
 _TEXTS: Final = (
     "energy_source",
+    "energy_kind",
     "cost_source",
     "refusal",
     "delayed_by",
@@ -379,8 +382,13 @@ class Bill:
                 self._models[key] = msgspec.structs.replace(model, last_error="")
         bill = self._models.get(key := (call.provider, call.model))
         fields = _incidents(call, cost, overrun)
-        if not bill or bill.energy_source != call.energy_source:
+        if (
+            not bill
+            or bill.energy_source != call.energy_source
+            or bill.energy_kind != call.energy_kind
+        ):
             fields["energy_source"] = call.energy_source
+            fields["energy_kind"] = call.energy_kind
         if not bill or bill.cost_source != call.cost_source:
             fields["cost_source"] = call.cost_source
         if fields or not bill:  # Merging costs several times as much as the rest.

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from maxwell.gateway.engine.bypass.bypass_detection import bypass_warnings, withheld_key_warnings
 from maxwell.gateway.engine.bypass.codex_command import codex_warnings
 from maxwell.gateway.shared.environment import is_set_up, without_keys
+from maxwell.records.energy_kind import is_local_server
 from maxwell.records.limit_pairs import mismatch_warnings
-from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, NO_CALLS_WARNING, is_local_server
+from maxwell.records.model_bill import NO_CALLS_WARNING
 from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
@@ -76,18 +77,12 @@ def exit_warnings(
     """
     warnings: list[str] = []
     served = [model for model in models if model.calls > model.failed]
-    if any(m.energy_source.startswith(DEFAULT_ESTIMATE_SOURCE) for m in served) and (
-        not has_ecologits()
-    ):
+    if any(m.energy_kind == "default_estimate" for m in served) and not has_ecologits():
         warnings.append(
             "the energy of model calls is a default estimate; install published estimates with: "
             + extra_command("models")
         )
-    if (
-        config.model_servers
-        and served
-        and not any(is_local_server(m.energy_source) for m in served)
-    ):
+    if config.model_servers and served and not any(is_local_server(m.energy_kind) for m in served):
         warnings.append(
             "no call was billed by the model server's CPU time; calls to other addresses, and "
             "models with a tariff or a published price, are not metered"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, is_local_server
+from maxwell.records.energy_kind import is_local_server
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def is_open_ended(refused: CallStep) -> bool:
     """Returns whether a call lacked energy for a local server, so its full cost is unknown."""
-    return _lacks_energy(refused) and is_local_server(refused.call.energy_source)
+    return _lacks_energy(refused) and is_local_server(refused.call.energy_kind)
 
 
 def refusal_text(refused: CallStep) -> str:
@@ -22,7 +22,7 @@ def refusal_text(refused: CallStep) -> str:
     if is_open_ended(refused):
         return f"{refused.call.model} needs more server time than the remaining energy covers"
     text = f"{refused.call.model} may need {shortfall_text(refused.amount, refused.left)}"
-    if _lacks_energy(refused) and refused.call.energy_source.startswith(DEFAULT_ESTIMATE_SOURCE):
+    if _lacks_energy(refused) and refused.call.energy_kind == "default_estimate":
         text += " (a default estimate, which --model-server or the tariff file replaces)"
     return text
 

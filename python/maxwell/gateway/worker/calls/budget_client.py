@@ -23,7 +23,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Withdraw,
 )
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import is_local_server
+from maxwell.records.energy_kind import is_local_server
 
 if TYPE_CHECKING:
     from maxwell.gateway.shared.conversation_state import ConversationState
@@ -75,7 +75,7 @@ class BudgetClient:
         finally:
             wait.unwatch()
         self._unanswered.remove(request_id)
-        if granted.amount is not None and not is_local_server(call.energy_source):
+        if granted.amount is not None and not is_local_server(call.energy_kind):
             self._senders[request_id] = asyncio.current_task()
             self._reserved[request_id] = granted.amount
         wait.on_reply(granted)

@@ -50,7 +50,8 @@ from maxwell.gateway.worker.serving.http_helpers import (
     traceparent,
 )
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
-from maxwell.records.model_bill import CallRecord, is_local_server
+from maxwell.records.energy_kind import is_local_server
+from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -123,6 +124,7 @@ class Call:
             provider=upstream.name,
             model=parsed.model,
             energy_source=terms.energy_source,
+            energy_kind=terms.joules.kind,
             cost_source=terms.cost_source,
             operation=route.api.operation,
             started_unix_ns=time.time_ns(),
@@ -173,7 +175,7 @@ class Call:
     async def _run_attempts(self, purse: int) -> ClientResponse:
         parsed, upstream, record, wait = self._parsed, self._upstream, self._record, self._wait
         may_try = can_repeat(self._api, parsed) and self._waiting.can_wait_for_trial
-        may_try &= not (self._is_probe or is_local_server(record.energy_source))
+        may_try &= not (self._is_probe or is_local_server(record.energy_kind))
         cut_tokens = 0
         while True:
             may_ration = self._demand.may_ration = may_try and not cut_tokens

@@ -84,6 +84,11 @@ class CallShare:
         """The call's share of the GPU energy, as of the last `poll` or `close`."""
         return self._latest.gpu_per_call_uj - self._start.gpu_per_call_uj
 
+    @property
+    def includes_gpu(self) -> bool:
+        """Whether any of the server's cards has been metered during the call."""
+        return self._gpus is not None and self._gpus.has_metered_since(self._start.read_at_ns)
+
     def gpu_labels(self) -> list[str]:
         """Returns the additions to the call's energy source."""
         return [] if self._gpus is None else self._gpus.labels_since(self._start.read_at_ns)

@@ -21,7 +21,8 @@ from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus, server_gpus
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.records.energy_cost_pair import Amount
-from maxwell.records.model_bill import is_local_server, labelled_source
+from maxwell.records.energy_kind import EnergyKind, is_local_server
+from maxwell.records.model_bill import labelled_source
 from maxwell.util.loopback_address import parse_loopback_address
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ class MeteredCall(Call):
 
     @property
     def _is_metered(self) -> bool:
-        return is_local_server(self._record.energy_source)
+        return is_local_server(self._record.energy_kind)
 
     async def _run_metered(self, work: Callable[[], Awaitable[ClientResponse]]) -> ClientResponse:
         """Runs `work`, and cancels it if the client disconnects or cannot pay."""
@@ -134,6 +135,7 @@ class MeteredCall(Call):
                 record,
                 used=Amount(self._energy_uj(cpu_ns), record.used.cost_microusd),
                 energy_source=self._energy_source(),
+                energy_kind=self._energy_kind(),
                 # Only a price depends on the token counts that the server reports.
                 counted=record.counted or not record.used.cost_microusd,
                 failed=is_interrupted and not is_cut_off,
@@ -147,6 +149,9 @@ class MeteredCall(Call):
 
     def _energy_source(self) -> str:
         return self._record.energy_source
+
+    def _energy_kind(self) -> EnergyKind:
+        return self._record.energy_kind
 
     def _energy_uj(self, cpu_ns: int) -> int:
         """Converts CPU time to energy, rounding down."""
@@ -200,6 +205,11 @@ class ModelServerCall(MeteredCall):
     def _energy_source(self) -> str:
         labels = [] if self._share is None else self._share.gpu_labels()
         return labelled_source(super()._energy_source(), labels)
+
+    def _energy_kind(self) -> EnergyKind:
+        if self._share is not None and self._share.includes_gpu:
+            return "server_cpu_gpu"
+        return super()._energy_kind()
 
     def _energy_uj(self, cpu_ns: int) -> int:
         return super()._energy_uj(cpu_ns) + (0 if self._share is None else self._share.gpu_uj)

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from maxwell.gpu.inventory import Inventory, missing_requirement
 from maxwell.gpu.monitor import GpuMonitor
 from maxwell.gpu.readings import POLL_NS
-from maxwell.records.model_bill import GPU_SOURCE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
@@ -51,13 +50,18 @@ class ServerGpus:
         """The start, end and energy of each recent addition to the total."""
         self._labelled_ns: dict[str, int] = {}
         self._labels: list[str] = []
+        self._metered_ns: int | None = None
+        """When the server was last seen on a card whose energy counts."""
 
     def total_uj(self) -> int:
         """Takes in the latest readings and returns the total."""
         readings = {uuid: self._monitor.reading(uuid) for uuid in self._uuids}
         if readings != self._readings or self._monitor.inventory is not self._inventory:
             self._update(readings)
-        self._labelled_ns |= dict.fromkeys(self._labels, time.monotonic_ns())
+        now_ns = time.monotonic_ns()
+        self._labelled_ns |= dict.fromkeys(self._labels, now_ns)
+        if self._own:
+            self._metered_ns = now_ns
         return self._total_uj
 
     def used_since_uj(self, moment_ns: int) -> int:
@@ -69,6 +73,10 @@ class ServerGpus:
             for start_ns, end_ns, used_uj in self._history
             if end_ns > moment_ns
         )
+
+    def has_metered_since(self, moment_ns: int) -> bool:
+        """Returns whether any of the server's cards has been metered since a moment."""
+        return self._metered_ns is not None and self._metered_ns >= moment_ns
 
     def labels_since(self, moment_ns: int) -> list[str]:
         """Returns the additions to the energy source of a call that started at a moment."""
@@ -127,7 +135,7 @@ class ServerGpus:
 
 def _labels(reading: Reading, server_pids: set[int]) -> list[str]:
     applies = {
-        GPU_SOURCE: True,
+        "plus GPU energy above idle": True,
         "card shared with other processes": not server_pids.issuperset(reading.pids),
         "card shared through MPS": reading.mps,
         "GPU idle power unknown": reading.idle_mw is None or reading.idle_unknown,

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from maxwell.gateway.worker.pricing.model_families import bare_name
-from maxwell.records.model_bill import DEFAULT_ESTIMATE_SOURCE, ESTIMATE_SOURCE
+from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, EnergyKind
 
 _UJ_PER_KWH: Final = 3_600_000_000_000
 _TOKENS: Final = 1_000
@@ -31,12 +31,8 @@ _INPUT_TOKENS_PER_OUTPUT_MAX: Final = 23
 """In no source does an output token cost more input tokens than this."""
 _CACHE_DIVISOR: Final = 10
 """A cached token only slows down the decoding, by 15-22 % of an uncached token's energy at most."""
-_UNCERTAINTY_FACTOR: Final = 7
-"""The largest ratio between a listed model's estimate and a published figure for it."""
 _DEFAULT_OUTPUT_UJ: Final = 4_000_000
 _DEFAULT_INPUT_UJ: Final = 200_000
-_DEFAULT_UNCERTAINTY_FACTOR: Final = 20
-"""The default is the geometric middle of current hosted models, which span this factor each way."""
 _EMBEDDING_MODEL: Final = re.compile(r"embed|\bbge\b|\be5\b|minilm", re.IGNORECASE)
 
 
@@ -45,6 +41,7 @@ class EnergyRates(msgspec.Struct, frozen=True):
 
     call_uj: int
     token_uj: int
+    kind: EnergyKind
     source: str
     input_uj: int = 0
     cached_uj: int = 0
@@ -54,14 +51,20 @@ class EnergyRates(msgspec.Struct, frozen=True):
     @property
     def is_default(self) -> bool:
         """Whether nothing is known about the model itself."""
-        return self.source.startswith(DEFAULT_ESTIMATE_SOURCE)
+        return self.kind == "default_estimate"
 
 
 def default_energy_rates(model: str) -> EnergyRates:
     """Returns the estimate for an unlisted model. An embedding model has a billion parameters."""
     input_uj = _INPUT_UJ_PER_BILLION if _EMBEDDING_MODEL.search(model) else _DEFAULT_INPUT_UJ
-    source = f"{DEFAULT_ESTIMATE_SOURCE}, within a factor of {_DEFAULT_UNCERTAINTY_FACTOR}"
-    return EnergyRates(0, _DEFAULT_OUTPUT_UJ, source, input_uj, input_uj // _CACHE_DIVISOR)
+    return EnergyRates(
+        call_uj=0,
+        token_uj=_DEFAULT_OUTPUT_UJ,
+        kind="default_estimate",
+        source=f"default estimate, within a factor of {UNCERTAINTY_FACTORS['default_estimate']}",
+        input_uj=input_uj,
+        cached_uj=input_uj // _CACHE_DIVISOR,
+    )
 
 
 @lru_cache(_CACHED_MODELS)
@@ -91,9 +94,10 @@ def find_energy_rates(model: str) -> EnergyRates | None:
         return EnergyRates(
             call_uj=max(0, ceil(short_uj - token_uj * _TOKENS)),
             token_uj=ceil(token_uj),
+            kind="published_estimate",
             source=(
-                f"{ESTIMATE_SOURCE} {version('ecologits')} plus input, "
-                f"within a factor of {_UNCERTAINTY_FACTOR}"
+                f"ecologits {version('ecologits')} plus input, "
+                f"within a factor of {UNCERTAINTY_FACTORS['published_estimate']}"
             ),
             input_uj=input_uj,
             cached_uj=input_uj // _CACHE_DIVISOR,

@@ -28,7 +28,6 @@ from maxwell.gateway.worker.pricing.model_families import find_output_max
 from maxwell.gateway.worker.pricing.prices import Prices, prices_from_tariff
 from maxwell.gateway.worker.pricing.published_rates import find_prices
 from maxwell.gateway.worker.pricing.tariff_patterns import TariffPatterns
-from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
@@ -216,6 +215,7 @@ class Tariff:
             joules = EnergyRates(
                 entry.call_uj,
                 entry.output_uj,
+                "tariff",
                 entry.source,
                 entry.input_uj,
                 entry.input_uj if entry.cached_uj is None else entry.cached_uj,
@@ -229,8 +229,9 @@ class Tariff:
 
 def metered_rates(core_power_mw: int) -> ModelRates:
     """Returns the rates of a model that is billed by CPU time: its first reservation, and 0 USD."""
-    source = f"{LOCAL_SERVER_SOURCE} at {format_power(core_power_mw)} per core"
-    return ModelRates(_LOCAL, EnergyRates(core_power_mw * _FIRST_RESERVATION_MS, 0, source))
+    source = f"server CPU time at {format_power(core_power_mw)} per core"
+    call_uj = core_power_mw * _FIRST_RESERVATION_MS
+    return ModelRates(_LOCAL, EnergyRates(call_uj, 0, "server_cpu", source))
 
 
 def _is_local(model: str, provider: str, address: str) -> bool:

@@ -98,6 +98,7 @@ def price_usage(
         output_tokens=usage.total("output_tokens"),
         unrated_tokens=unrated_tokens,
         energy_source=terms.energy_source,
+        energy_kind=terms.joules.kind,
         cost_source=cost_source,
     )
 

@@ -32,7 +32,7 @@ _HIGHEST_PRICES: Final = TariffEntry(
 """The highest list prices of a chat model, GPT-4.5's."""
 _PROBE_RATES: Final = ModelRates(
     prices_from_tariff("probe", _HIGHEST_PRICES, {}),
-    EnergyRates(0, 100_000_000, _HIGHEST_PRICES.source, 4_000_000),
+    EnergyRates(0, 100_000_000, "tariff", _HIGHEST_PRICES.source, 4_000_000),
 )
 
 
