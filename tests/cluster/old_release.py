@@ -1,4 +1,4 @@
-"""Builds earlier releases from git history, for the rolling-upgrade test.
+"""Builds earlier releases from git history, for the upgrade tests.
 
 Usage: `PYTHONPATH=tests python -m cluster.old_release [COMMIT...]`
 
@@ -20,6 +20,7 @@ from support.guests import REPOSITORY
 
 ROOT = Path(os.environ.get("MAXWELL_TEST_RELEASES", REPOSITORY / ".cache/maxwell"))
 MANIFESTS = ("Cargo.toml", "Cargo.lock", "crates/python/Cargo.toml", "crates/kernel/Cargo.toml")
+BUILD_SCRIPTS = ("build_supervisor.py", "build_agent.py")
 UNOPTIMISED = "[profile.release.package]\n" + "".join(
     f"maxwell-{crate} = {{ opt-level = 0, debug = false }}\n"
     for crate in ("gateway", "kernel", "market", "proofs", "python", "supervisor", "vm-agent")
@@ -28,17 +29,9 @@ UNOPTIMISED = "[profile.release.package]\n" + "".join(
 
 @dataclass(frozen=True)
 class Release:
-    """An earlier release.
-
-    Attributes:
-        commit: the commit that was released.
-        version: the version that its nodes report.
-        build_scripts: its scripts in `tools` that compile the executables that the test needs.
-    """
+    """An earlier release, and the commit that it was made from."""
 
     commit: str
-    version: str
-    build_scripts: tuple[str, ...] = ()
 
     @property
     def directory(self) -> Path:
@@ -55,9 +48,11 @@ class Release:
         return {"PYTHONPATH": str(self.directory / "python")}
 
 
-R4F4F232 = Release("4f4f232", "0.2.0", build_scripts=("build_supervisor.py", "build_agent.py"))
-R8F54533 = Release("8f54533", "0.3.0", build_scripts=R4F4F232.build_scripts)
-RELEASES = {release.commit: release for release in (R4F4F232, R8F54533)}
+R8F54533 = Release("8f54533")
+"""0.3.0, the newest release whose live nodes are refused."""
+RDB02973 = Release("db02973")
+"""0.4.0, the oldest release that can be upgraded one node at a time."""
+RELEASES = {release.commit: release for release in (R8F54533, RDB02973)}
 
 
 def extract(release: Release) -> None:
@@ -83,7 +78,7 @@ def build(release: Release) -> None:
         # A build in the shared directory would replace the current release's artifacts.
         subprocess.run(["cp", "--archive", shared / "release", target], check=True)
         environ = {**os.environ, "CARGO_TARGET_DIR": target}
-        for script in release.build_scripts:
+        for script in BUILD_SCRIPTS:
             subprocess.run([sys.executable, directory / "tools" / script], env=environ, check=True)
         subprocess.run(
             ["cargo", "build", "--release"],

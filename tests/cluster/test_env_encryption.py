@@ -13,7 +13,7 @@ import pytest
 from cluster.nodes import cluster, placing_on
 from executor.sandbox import sandbox_error
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, take_key_file
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -30,7 +30,7 @@ ROW = JobRow(
 def encryption(key_file, **peer):
     reconciler = Reconciler("a", "a", rng=Random(1))
     reconciler.on_node_update(
-        NodeRow(name="b", id="b", epoch=1, schema_max=QUEUE_SCHEMA, **peer), 1, 0
+        NodeRow(name="b", id="b", epoch=1, schema_max=SCHEMA_VERSION, **peer), 1, 0
     )
     return EnvEncryption(reconciler, str(key_file))
 

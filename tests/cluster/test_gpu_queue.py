@@ -7,8 +7,7 @@ from cluster.simulation import Node, Simulation
 from cluster.test_queue_decisions import GIB, Quiet
 from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.core.job_queue import STALL_MS
-from maxwell.cluster.core.row_versions import with_required_schema
-from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
+from maxwell.cluster.core.state_schema import LEASE_MS
 
 
 def with_cards(*counts):
@@ -99,11 +98,6 @@ def test_job_moves_only_to_a_free_card(cause):
     cluster.finish("b")
     push()
     assert cluster.running == {"a": before["b"]}
-
-
-def test_released_nodes_skip_the_row():
-    row = JobRow(name="a", id="a", home="n0", work='{"process": {"gpus": 1}}', gpus=1)
-    assert with_required_schema(row).schema == 5
 
 
 class GpuNode(Node):

@@ -1,4 +1,4 @@
-"""Commands, limits and bills work between a node of release 4f4f232 and a current one."""
+"""Commands, limits and bills work between a node of release db02973 and a current one."""
 
 import asyncio
 import json
@@ -8,16 +8,15 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, prefix, reported
 from cluster.nodes import cluster, placing_on, set_draining
-from cluster.old_release import R4F4F232
+from cluster.old_release import RDB02973
 from maxwell.cluster.core.row_versions import decode_job
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.errors import MaxwellError
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs(R4F4F232)]
-ENVIRONS = {"old": R4F4F232.environ, "new": {}}
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs(RDB02973)]
+ENVIRONS = {"old": RDB02973.environ, "new": {}}
 BUDGET = ("--budget", "1MJ")
 
 
@@ -98,8 +97,9 @@ def test_either_release_drains_lists_and_kills(nodes, agents, via):
         assert {agents.starts(f"{node.name}-{host}").total() for host in nodes} == {2}
 
 
-@pytest.mark.parametrize(("home", "limit"), [("old", "daily"), ("new", "daily"), ("new", "total")])
-def test_dollar_limit_pins_commands_and_holds(nodes, agents, home, limit):
+@pytest.mark.parametrize("home", ENVIRONS)
+@pytest.mark.parametrize("limit", ["daily", "total"])
+def test_dollar_limit_holds_on_a_node_of_the_other_release(nodes, agents, home, limit):
     (peer,) = nodes.keys() - {home}
     daily, terms = "0.035 USD/day", {"count": 6, "parallel": 2}
     if limit == "total":
@@ -107,14 +107,12 @@ def test_dollar_limit_pins_commands_and_holds(nodes, agents, home, limit):
     nodes[home].client.open_account("team", share="50 %", spend_max=daily)
     set_draining(list(nodes.values()), home, on=True)
     batch = agents.submit(nodes[home], "batch", "team", **terms)
-    assert f"run only on node {home}" in " ".join(batch.info().warnings)
     agents.release("batch", 6)
     assert 2 <= batch.wait().batch.succeeded < 6
     assert 20_000 <= agents.invoice["team"] <= 35_000
-    assert {job.node for job in nodes[peer].client.processes(ended=True)} == {home}
+    ended = nodes[peer].client.processes(ended=True)
+    assert {job.node for job in ended if not job.batch} == {peer}
     agents.await_reported(nodes[peer])
-    with pytest.raises(MaxwellError, match=f"run only on node {home}"):
-        agents.submit(nodes[peer], "forwarded", "team", **terms)
 
 
 @pytest.mark.parametrize("options", [DEFAULT_OPTIONS, BUDGET], ids=["power", "budget"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from maxwell.cluster.transport import relay
@@ -90,9 +89,6 @@ def test_oversized_message_is_not_mistaken_for_a_failed_node(tmp_path: Path) -> 
             with pytest.raises(MaxwellError, match=r"a request of .* too large"):
                 await relay.Relay(client).request("one", "POST", "/", bytes(2 << 20))
             assert len((await relay.Relay(client).request("one", "POST", "/")).body) > 2 << 20
-            older_request = msgspec.msgpack.encode(["POST", "/", "", b"", "", False])
-            reply = await client.request(relay.subject_of("one"), older_request, timeout=HANG_S)
-            assert b"too large for the NATS server's `max_payload`" in reply.data
         finally:
             await client.close()
 

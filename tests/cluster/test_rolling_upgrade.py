@@ -1,11 +1,10 @@
-"""A running cluster of an old release is upgraded one node at a time, and then loses a node.
+"""A running cluster of release 0.4.0 is upgraded one node at a time, and then loses a node.
 
-`cluster.old_release` builds the releases. Each job appends to a journal outside its directory,
+`cluster.old_release` builds that release. Each job appends to a journal outside its directory,
 which shows how often it ran.
 """
 
 import json
-import re
 import shutil
 import signal
 from collections import Counter
@@ -15,18 +14,17 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
 from cluster.nodes import Member, placing_on, set_draining
-from cluster.old_release import R4F4F232, R8F54533
+from cluster.old_release import RDB02973
 from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.cluster.transport.permissions import node_permissions
 from maxwell.errors import GrantError
 from maxwell.records.model_bill import total
 from maxwell.version import __version__
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), needs(RDB02973)]
 NAMES = ("a", "b", "c")
 STEP = 10
 COUNT = 5 * STEP
@@ -39,58 +37,41 @@ VM = """token=$(cat /proc/sys/kernel/random/uuid); echo $token
 until [ -e go ]; do sleep 0.2; done; echo $token > result"""
 
 
-def permissions(checkout):
-    """Returns the NATS users that a checkout's manual describes."""
-    manual = (checkout / "docs/guides/cluster.md").read_text()
-    publish = re.search(r"NODE_PUBLISH: \[.*?\n\]", manual, re.DOTALL)[0]
-    user = re.search(r'\{ user: "box-1".*?\} \}', manual, re.DOTALL)[0].replace("…", "secret")
-    users = "\n".join(user.replace("box-1", name) for name in NAMES)
-    return f"{publish}\nauthorization {{ users: [\n{users}\n] }}"
+def authorization(directory):
+    """Returns the NATS users, with the permissions that the old release asks for."""
+    users = []
+    for name in NAMES:
+        printed = maxwell("cluster", "permissions", name, cwd=directory, env=RDB02973.environ)
+        users.append({"user": name, "password": "secret", "permissions": json.loads(printed.out)})
+    return f"authorization {json.dumps({'users': users})}"
 
 
 class Deployment:
     """Three nodes that start on an old release, with `options` and the variables in `environ`."""
 
-    def __init__(self, root, stack, release, options=(), environ=None):
+    def __init__(self, root, stack, options=(), environ=None):
         self.root, self.stack, self.nodes = root, stack, {}
-        self.release, self.options, self.environ = release, options, environ or {}
-        self.nats = stack.enter_context(
-            LocalServer(root / "nats", settings=permissions(release.directory))
-        )
+        self.options, self.environ = options, environ or {}
+        self.nats = stack.enter_context(LocalServer(root / "nats", settings=authorization(root)))
         self.limit = 0
         for name in NAMES:
             self.start(name, is_old=True)
-        self.await_versions(dict.fromkeys(NAMES, release.version))
+        self.await_members()
+
+    def await_members(self):
+        def sees_all(node):
+            states = [row.state for row in node.nodes().values()]
+            return states.count("up") + states.count("draining") == len(NAMES)
+
+        await_true("all nodes are up", lambda: all(map(sees_all, self.nodes.values())))
 
     def start(self, name, *, is_old):
         url = self.nats.url.replace("//", f"//{name}:secret@")
-        inside = prefix(self.environ | (self.release.environ if is_old else {}))
+        inside = prefix(self.environ | (RDB02973.environ if is_old else {}))
         node = self.nodes[name] = Member(self.root / name, url, *self.options, inside=inside)
         node.start()
         self.stack.callback(node.stop)
         await_true(f"{name} is ready", node.is_ready)
-
-    def await_versions(self, versions):
-        def is_seen_by(node):
-            states = ("up", "draining")  # Since 0.3.0, a drain outlasts a restart.
-            up = {name: row.version for name, row in node.nodes().items() if row.state in states}
-            return versions.items() <= up.items()
-
-        await_true(f"all see {versions}", lambda: all(map(is_seen_by, self.nodes.values())))
-
-    def update_permissions(self):
-        """Reloads the server with the current permissions."""
-        config = self.root / "nats/nats.conf"
-        users = [
-            {"user": name, "password": "secret", "permissions": node_permissions(name)}
-            for name in NAMES
-        ]
-        old = permissions(self.release.directory)
-        new = f"authorization {json.dumps({'users': users})}"
-        config.write_text(config.read_text().replace(old, new))
-        self.nats.signal(signal.SIGHUP)
-        log = config.with_suffix(".log")
-        await_true("NATS has reloaded", lambda: "Reloaded server configuration" in log.read_text())
 
     def advance(self):
         """Lets the next jobs of the batch finish."""
@@ -116,7 +97,8 @@ class Deployment:
         )
         node.stop()
         self.start(name, is_old=False)
-        self.await_versions({name: __version__})
+        self.await_members()
+        assert node.nodes()[name].version == __version__
         set_draining(list(self.nodes.values()), name, on=False)
 
     def destroy(self, name):
@@ -131,17 +113,12 @@ class Deployment:
         )
 
 
-@needs(R8F54533)
-@pytest.mark.parametrize(
-    ("order", "updates_permissions"),
-    [("abc", False), ("cba", False), ("bac", True)],
-    ids=["home-first", "home-last", "new-permissions"],
-)
-def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates_permissions):
+@pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
+def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order):
     for name in ("batch", "service"):
         (tmp_path / name).mkdir()
     with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack, R8F54533)
+        deployment = Deployment(tmp_path, stack)
         nodes = deployment.nodes
         home = nodes["a"].client
         home.open_account("lab", funds="30 kJ")
@@ -164,8 +141,6 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
                 **terms,
             )
         deployment.advance()
-        if updates_permissions:
-            deployment.update_permissions()
 
         for name in order:
             deployment.upgrade(name, deployment.advance)
@@ -201,13 +176,12 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order, updates
         assert audit.code == 0, audit.err
 
 
-@needs(R8F54533)
 @pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
 def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, order):
-    """NATS keeps the permissions of the old release's guide throughout."""
+    """NATS keeps the permissions of the old release throughout."""
     with serving() as provider, ExitStack() as stack:
         environ = provider.environ("openai")
-        deployment = Deployment(tmp_path, stack, R8F54533, DEFAULT_OPTIONS, environ)
+        deployment = Deployment(tmp_path, stack, DEFAULT_OPTIONS, environ)
         nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
         terms = {"parallel": 3, "total_spend_max": "1 USD"}
         agents.submit(nodes["a"], "batch", "default", count=5 * 4, **terms)
@@ -233,25 +207,6 @@ def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, order):
         assert audit.code == 0, audit.err
 
 
-@needs(R8F54533)
-def test_old_nodes_run_jobs_from_a_directory_with_an_active_environment(tmp_path, monkeypatch):
-    (work := tmp_path / "work").joinpath(".venv").mkdir(parents=True)
-    with ExitStack() as stack:
-        deployment = Deployment(tmp_path, stack, R8F54533)
-        deployment.update_permissions()
-        deployment.upgrade("b", lambda: None)
-        nodes = deployment.nodes
-        set_draining(list(nodes.values()), "b", on=True)
-        monkeypatch.setenv("VIRTUAL_ENV", str(work / ".venv"))
-        for via, home in ("ba", "bb", "aa"):
-            client, warnings = nodes[via].client, []
-            client.on_warning = warnings.append
-            terms = {"cwd": work, "carry": True, "account": f"default@{home}", "funds": "20 J"}
-            status = client.submit(["touch", via + home], **terms).wait()
-            assert (status.exit_code, (work / (via + home)).exists()) == (0, True)
-            assert "virtual environment" in str([*warnings, *status.warnings])
-
-
 def suspend_vm(node, name, directory, **terms):
     """Starts and pauses a VM, and returns a token that it has only in its memory."""
     directory.mkdir()
@@ -273,13 +228,12 @@ def check_vm_resumes(node, name, directory, token):
     assert (directory / "result").read_text().split() == token.split()
 
 
-@needs(R4F4F232)
 @pytest.mark.usefixtures("vm_environment")
 @pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
 def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
     with serving() as provider, ExitStack() as stack:
         environ = provider.environ("openai")
-        deployment = Deployment(tmp_path, stack, R4F4F232, DEFAULT_OPTIONS, environ)
+        deployment = Deployment(tmp_path, stack, DEFAULT_OPTIONS, environ)
         nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
         home = nodes["a"].client
         home.open_account("lab", share="30 %")
@@ -300,8 +254,7 @@ def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
         for number, name in enumerate(order):
             limited = agents.submit(nodes["a"], f"limited-{number}", "team")
             agents.advance(limited.name, 1)
-            assert (limited.wait().outcome, limited.info().node) == ("finished", "a")
-            assert "has a daily limit" in " ".join(limited.info().warnings)
+            assert limited.wait().outcome == "finished"
             deployment.upgrade(name, advance, pinned=["pinned"])
             assert account(nodes[name], "team").spent_today_microusd == agents.invoice["team"]
             assert grant.grant.id in [one.id for one in nodes[name].client.grants()]
@@ -314,7 +267,6 @@ def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
         for vm, token in tokens.items():
             check_vm_resumes(a, vm, tmp_path / vm, token)
 
-        # No limit pins a job any more.
         for name, host, payer, terms in (
             ("daily", b, "team", {}),
             ("total", c, "lab", {"total_spend_max": "1 USD"}),
@@ -325,7 +277,6 @@ def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
                 assert batch.wait().batch.succeeded == 4
             ended = a.client.processes(ended=True)
             assert {p.node for p in ended if p.name.startswith(name) and not p.batch} == {host.name}
-        # The service's record is the old release's, so its calls are billed when an attempt ends.
         service = c.client.process("service")
         with placing_on(a, [a, b, c]):
             await_true("the service is at home", lambda: service.info().node == "a")

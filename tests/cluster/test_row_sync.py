@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from maxwell.cluster.core import job_watch
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.jobs import row_sync
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -19,10 +19,12 @@ def test_job_that_left_the_cache_does_not_look_deleted(tmp_path, monkeypatch):
     """A log follower looks at the row again only when an attempt ends, which may be hours later."""
     monkeypatch.setattr(row_sync, "FIRST_SYNC_MS", 0)
     monkeypatch.setattr(row_sync, "READ_TIMEOUT_S", HANG_S)
-    job = JobRow(name="j", id="j", home="b", node="b", work="{}", state="running")
+    job = JobRow(
+        name="j", id="j", home="b", node="b", work="{}", state="running", schema=SCHEMA_VERSION
+    )
     reconciler = Reconciler("a", "a", rng=Random(1))
     for name in "ab":
-        node = NodeRow(name=name, id=name, epoch=1, schema_max=QUEUE_SCHEMA)
+        node = NodeRow(name=name, id=name, epoch=1, schema_max=SCHEMA_VERSION)
         reconciler.on_node_update(node, 1, 0)
     jobs = reconciler.jobs
     member = SimpleNamespace(

@@ -36,7 +36,7 @@ class Router(SubmissionRouter):
             return value
 
         self.reconciler = Reconciler("a", "id", rng=Random(0))
-        node = NodeRow(name="a", id="id", epoch=1, cells=1, schema_max=5, runs_vms=True)
+        node = NodeRow(name="a", id="id", epoch=1, cells=1, schema_max=7, runs_vms=True)
         self.reconciler.metrics = self.reconciler.nodes["a"] = node
         self._uploads = job.uploads
         self._member = SimpleNamespace(
@@ -193,7 +193,7 @@ def test_results_never_replace_environments_or_keys(job):
     assert KEY in (job.home / ".env").read_text()
 
 
-def test_ignore_file_is_forwarded_as_an_option_that_an_older_home_rejects(job):
+def test_ignore_file_is_forwarded_with_the_directory(job):
     (job.home / ".maxwellignore").write_text("data")
     sent, router = {}, Router(job)
     proxy = SimpleNamespace(to=lambda _node, **request: sent.update(request))
@@ -201,7 +201,7 @@ def test_ignore_file_is_forwarded_as_an_option_that_an_older_home_rejects(job):
     forwarder = HomeForwarder(router._member, handlers, None, proxy, job.uploads, locator=None)
     work = submission(["true"], {"cwd": job.home, "carry": True})
     asyncio.run(forwarder._forward(work, "lab", "b"))
-    assert json.loads(sent["body"])["submission"]["process"]["exclude"] == ["data"]
+    assert json.loads(sent["body"])["directory"]["patterns"] == ["data"]
 
 
 def test_ignore_file_adds_no_option_to_a_carried_module(job):

@@ -76,16 +76,17 @@ def test_grant_holders_cannot_refer_to_the_host():
 
 
 def test_released_row_schemas_gain_no_keys():
-    assert keys_with(lambda option: option.schema == 1) == {
-        "name", "account", "module", "command", "confine", "folder", "env_only", "spend_max",
-        "args", "env", "dirs", "stdin", "funds", "urgency", "bid_ppm", "horizon", "requests",
-        "models", "memory_max", "count", "start_after", "deadline", "top_up", "restart",
+    """A new option needs a higher schema, or nodes of 0.4.0 would take its jobs."""
+    assert keys_with(lambda option: option.schema <= 7) == {
+        "name", "module", "args", "command", "energy_max", "spend_max", "conversation_spend_max",
+        "on_spend_max", "on_loop", "deadline", "memory_max", "disk_max", "cores", "gpus", "env",
+        "env_file", "env_only", "folder", "stdin", "umask", "tty", "confine", "vm", "image",
+        "emulate", "user", "exclude", "dirs", "allow_hosts", "publish", "requests", "models",
+        "model_servers", "fallback_price", "model_wait_max", "rewards", "account", "funds",
+        "top_up", "on_broke", "pause_reserve", "urgency", "bid_ppm", "horizon", "start_after",
+        "count", "parallel", "total_spend_max", "escalate", "failures_max", "judge", "judge_folder",
+        "restart", "retries",
     }  # fmt: skip
-    assert keys_with(lambda option: option.schema == 2) == {
-        "energy_max", "cores", "env_file", "umask", "tty", "allow_hosts", "model_servers",
-        "rewards", "on_broke", "pause_reserve", "parallel", "retries",
-    }  # fmt: skip
-    assert keys_with(lambda option: option.schema == 3) == {"vm", "image", "emulate"}
 
 
 @pytest.mark.parametrize(

@@ -96,7 +96,7 @@ def test_status_from_an_older_node_gets_a_cause_and_keeps_its_text(outcome, reas
     ],
     ids=lambda status: status.reason,
 )
-def test_status_that_an_older_node_relays_without_its_cause_gets_it_back(status):
+def test_status_that_an_older_node_stored_without_its_cause_gets_it_back(status):
     assert decode_status(outcome=status.outcome, reason=status.reason).cause == status.cause
 
 

@@ -92,7 +92,7 @@ async def test_each_node_claims_what_it_has_room_for(world, is_forwarded):
     assert {entry.config.batch_name for entry in b.daemon.engine.processes} == {"j"}
     rows = [row for row in stored_rows(world).values() if row.batch]
     assert sum(row.state == "waiting" for row in rows) <= 2 * PACED_ROWS_PER_NODE
-    assert not any("has_default_parallel" in row.work for row in rows), "older nodes reject it"
+    assert not any("has_default_parallel" in row.work for row in rows)
     other = await world.submit(a, "other", SHORT, funds="1 J")
     assert (await asyncio.wait_for(world.wait(other), 5)).outcome == "finished"
     allow(a, 3)

@@ -6,8 +6,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from maxwell.client import requests
-from maxwell.cluster.core import leases
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.cluster.jobs.kept_results import KeptResults
 from maxwell.daemon.services import batch_quotas
 from maxwell.daemon.storage import batch_state
@@ -242,17 +240,6 @@ async def test_only_the_latest_finished_lists_are_replicated(world):
         await join(a)
         await await_holder(a, b)
         assert len(await b.client.tasks("old")) == 2
-
-
-@simulated
-async def test_task_list_is_pinned_until_every_node_is_upgraded(world):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(leases, "SCHEMA_VERSION", PAYER_SCHEMA - 1)
-        a, b = await funded_cluster(world, "ab")
-        batch = await world.send(define(world, a, SHORT, 4, kind="module"))
-        status = await world.wait(batch, b)
-    assert (status.exit_code, stored_rows(world).keys() - {"j"}) == (0, set())
-    assert "the batch has --tasks" in status.warnings[0]
 
 
 @simulated

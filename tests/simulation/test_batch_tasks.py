@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.core import job_watch
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.records.task_results import TaskList
 from simulation.machine.programs import Call, Script, Sleep, Write
@@ -82,7 +81,6 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
         assert (environ["V"], environ["MAXWELL_TASK_N"]) == (f"<{value}>", value)
     row = stored_rows(world)["j-1"]
     assert "second" not in row.work
-    assert row.schema >= PAYER_SCHEMA, "an older node would not report a rejected key"
     found = await results(batch, b)
     assert [(one.cost_microusd, one.attempts) for one in found] == [(CENT, 1)] * 2
     assert all(one.energy_uj > CALL.price.energy_uj for one in found)
@@ -270,17 +268,6 @@ async def test_plain_batch_counts_a_job_on_a_lost_node_with_its_cause(world):
     await world.until(lambda: running(world))
     b.crash()
     assert (await world.wait(batch)).batch.failures == {"node_lost": 1}
-
-
-@simulated
-async def test_replica_has_no_cause_that_release_0_2_would_reject(world):
-    a, _ = await funded_cluster(world, "ab")
-    batch = define(world, a, IDLE, 3, failures_max=1, kind="command")
-    batch.scripts = {2: FAIL}
-    await status_when(await world.send(batch), lambda status: status.batch.cancelled)
-    await asyncio.sleep(2)
-    assert b"1 job failed in a row" in world.replicas()
-    assert b'"failures_max"]' not in world.replicas()
 
 
 @simulated

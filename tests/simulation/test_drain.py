@@ -94,12 +94,9 @@ async def test_jobs_stay_until_the_deadline_which_survives_a_restart(world):
 
 
 @simulated
-async def test_refused_deadline_drains_nothing(world, monkeypatch):
+async def test_refused_deadline_drains_nothing(world):
     a, b = await funded_cluster(world, "ab")
     for on, deadline, code in ((True, "5", "MX1005"), (False, "5s", "MX1009")):
         with refused(code):
             await b.client.ask(node_api_models.drain("a", on=on, deadline=deadline))
-    monkeypatch.setattr("maxwell.cluster.http.nodes.DRAIN_DEADLINE_SCHEMA", 1_000)
-    with refused("MX1009", "cannot wait"):
-        await b.client.ask(node_api_models.drain("a", on=True, deadline="1h"))
     assert await state_of(a, via=b) == "up"

@@ -1,7 +1,6 @@
 """`maxwell kill` and `maxwell pause` follow a job from node to node."""
 
 import asyncio
-from unittest.mock import patch
 
 import pytest
 
@@ -197,20 +196,6 @@ async def test_kill_on_a_standalone_node_survives_a_crash_in_the_grace_period(wo
     await a.start()
     await asyncio.sleep(10)
     assert ((await world.status(job)).outcome, running(world)) == ("killed", {})
-
-
-@simulated
-async def test_kill_is_stored_in_a_field_that_an_older_node_obeys(world):
-    with patch("maxwell.cluster.core.leases.SCHEMA_VERSION", 5):
-        await world.cluster("b")
-    (a,) = await world.cluster("a")
-    async with drained(a):
-        job = await world.submit(a, "job", STUBBORN, kind="carried", restart="lost")
-        await world.running(job)
-    await asyncio.sleep(2)
-    await world.kill(job)
-    assert stored_rows(world)["job"].restart == "never"
-    assert (await world.wait(job)).outcome == "killed"
 
 
 @simulated

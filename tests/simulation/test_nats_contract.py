@@ -12,7 +12,7 @@ from nats.js import errors as js_errors
 from nats.js.api import ConsumerConfig, DeliverPolicy
 
 from maxwell.cluster.core.actions import Announce, Enqueue, WriteJob, WriteNode
-from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.ledger.store import Head, LedgerStore
 from maxwell.cluster.transport import jetstream, relay, work_queue
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
@@ -55,7 +55,7 @@ def scenario(test):
 
 
 def job(name, work=""):
-    return JobRow(name=name, id="1", home="a", work=work)
+    return JobRow(name=name, id="1", home="a", work=work, schema=SCHEMA_VERSION)
 
 
 class Observed(ClusterStore):

@@ -1,27 +1,53 @@
-"""A node that meets a peer of release 0.1 says what to do, and shares no work with it."""
+"""Nodes refuse a live peer before 0.4.0, and keep newer options from a peer of 0.4.0."""
 
 import asyncio
+import dataclasses
+import json
 from contextlib import asynccontextmanager
 
-from maxwell.cluster.core.row_versions import decode_node
-from maxwell.cluster.core.state_schema import HEARTBEAT_MS
-from maxwell.cluster.node_api_models import membership
-from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
-from simulation.scenario import simulated
-from simulation.steps import SHORT, await_holder, funded_cluster, refused
+import pytest
 
-HEARTBEAT = b'{"name":"b","id":"1","epoch":1,"schema_max":3,"cells":8,"version":"0.1.0"}'
-ADVICE = "Maxwell 0.1, which runs on b; stop"
+from maxwell.client import requests
+from maxwell.cluster import node_api_models
+from maxwell.cluster.core import leases, membership, row_versions
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS
+from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
+from maxwell.config.job_options import JOB_OPTIONS
+from simulation.machine.programs import Compute, Script
+from simulation.scenario import simulated
+from simulation.steps import (
+    SHORT,
+    SPIN,
+    await_holder,
+    drain,
+    funded_cluster,
+    join,
+    refused,
+    running,
+    stored_rows,
+)
+
+ADVICE = "before 0.4.0, which runs on b; stop all nodes"
+
+
+async def store(world, key, value):
+    client = await world.nats.connect("nats://simulated", "b")
+    await client.jetstream().publish(SUBJECTS + key, json.dumps(value).encode())
+    await client.close()
+
+
+async def store_old_node(world, schema, state="up"):
+    row = {"name": "b", "id": "1", "epoch": 1, "cells": 8, "schema_max": schema, "state": state}
+    await store(world, "node.b", row)
 
 
 @asynccontextmanager
-async def old_peer(world):
+async def old_peer(world, schema):
     """Publishes the heartbeats of node b, which crashes at the end."""
-    client = await world.nats.connect("nats://simulated", "b")
 
     async def beat():
         while True:
-            await client.jetstream().publish(f"{SUBJECTS}node.b", HEARTBEAT)
+            await store_old_node(world, schema)
             await asyncio.sleep(HEARTBEAT_MS / 1_000)
 
     task = asyncio.create_task(beat())
@@ -30,35 +56,111 @@ async def old_peer(world):
         yield
     finally:
         task.cancel()
-        await client.close()
 
 
 def states(world):
-    rows = map(decode_node, world.nats.last(STREAM, f"{SUBJECTS}node.*").values())
+    rows = map(row_versions.decode_node, world.nats.last(STREAM, f"{SUBJECTS}node.*").values())
     return {row.name: row.state for row in rows}
 
 
+async def membership_of(node):
+    return await node.client.ask(node_api_models.membership())
+
+
+@pytest.mark.parametrize("schema", [3, 6])
 @simulated
-async def test_node_joins_only_after_the_old_peer_has_stopped(world):
+async def test_node_joins_only_after_the_old_peer_has_crashed(world, schema):
     (a,) = await funded_cluster(world, "a")
-    async with old_peer(world):
+    async with old_peer(world, schema):
         await (c := world.add_node("c")).start()
         await asyncio.sleep(40)
-        assert ADVICE in (await c.client.ask(membership())).reason
+        assert ADVICE in (await membership_of(c)).reason
         with refused("MX2030", ADVICE):
             await world.submit(c, "j", SHORT)
         assert states(world) == {"a": "up", "b": "up"}
     await a.stop()
-    await world.until(lambda: states(world) == {"a": "left", "b": "fenced", "c": "up"})
+    expected = {"a": "left", "b": "fenced", "c": "up"}
+    await world.until(lambda: states(world) == expected, timeout_s=60)
 
 
 @simulated
-async def test_members_work_around_an_old_peer_that_joins_later(world):
+async def test_members_refuse_and_work_around_an_old_peer_that_starts_later(world):
     a, c = await funded_cluster(world, "ac")
-    async with old_peer(world):
-        assert ADVICE in (await a.client.ask(membership())).warnings[-1]
+    async with old_peer(world, 6):
+        assert ADVICE in (await membership_of(a)).warnings[-1]
+        for request in (
+            node_api_models.drain("b", on=True),
+            requests.limit_account("default@b", None),
+        ):
+            with refused("MX2030", ADVICE):
+                await a.client.ask(request)
         batch = await world.submit(a, "j", SHORT, count=4, parallel=4)
         assert (await world.wait(batch)).batch.succeeded == 4
         a.crash()
         await await_holder(c)
         assert states(world)["b"] == "up"
+
+
+@pytest.mark.parametrize("state", ["left", "fenced"])
+@simulated
+async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world, state):
+    (a,) = await funded_cluster(world, "a")
+    await store_old_node(world, 5, state)
+    (c,) = await funded_cluster(world, "c")
+    assert ADVICE not in str(await membership_of(c))
+    terms = {"count": 4, "parallel": 4, "total_spend_max": "1 USD", "restart": "lost"}
+    batch = await world.submit(a, "j", SPIN, kind="carried", **terms)
+    await asyncio.sleep(5)
+    assert sorted(running(world).values()) == ["a", "c"]
+    a.crash()
+    await await_holder(c)
+    assert (await world.status(batch, c)).outcome is None
+
+
+@pytest.mark.parametrize("schema", [1, 5, 6])
+@simulated
+async def test_running_and_waiting_jobs_continue_from_old_rows(world, schema):
+    nodes = a, _ = await funded_cluster(world, "ab")
+    script = Script((Compute(20),))
+    jobs = [await world.submit(a, name, script, kind="carried", restart="lost") for name in "xyz"]
+    for node in nodes:
+        node.crash()
+    rows = stored_rows(world).values()
+    assert sorted(row.state for row in rows) == ["running", "running", "waiting"]
+    for row in rows:
+        old = json.loads(row_versions.encode_row(row))["row"] | {"schema": schema}
+        encoded = old if schema == 1 else {"schema": schema, "row": old}
+        await store(world, f"job.{row.name}", encoded)
+    await asyncio.gather(*map(join, nodes))
+    for job in jobs:
+        assert (await world.wait(job)).exit_code == 0
+
+
+@simulated
+async def test_node_of_0_4_0_gets_no_work_with_a_newer_option(world, monkeypatch):
+    """Node a has a later release, in which `deadline` is new."""
+    (b,) = await funded_cluster(world, "b")
+    options = [
+        dataclasses.replace(option, schema=8) if option.key == "deadline" else option
+        for option in JOB_OPTIONS
+    ]
+    monkeypatch.setattr(row_versions, "JOB_OPTIONS", options)
+    for module in (leases, membership, row_versions):
+        monkeypatch.setattr(module, "SCHEMA_VERSION", 8)
+    (a,) = await funded_cluster(world, "a")
+    await drain(a)
+    newer = await world.submit(a, "newer", SHORT, deadline="1h")
+    plain = await world.submit(a, "plain", SHORT)
+    assert (await world.wait(plain)).node == "b"
+    await asyncio.sleep(10)
+    assert not newer.attempts
+    await drain(a, on=False)
+    assert (await world.wait(newer)).node == "a"
+
+    terms = {"count": 2, "parallel": 2, "deadline": "1h"}
+    with refused("MX1009", "needs every node upgraded"):
+        await world.submit(a, "early", SHORT, **terms)
+    await b.stop()
+    await asyncio.sleep(1)
+    batch = await world.submit(a, "late", SHORT, **terms)
+    assert (await world.wait(batch)).batch.succeeded == 2

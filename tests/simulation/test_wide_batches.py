@@ -49,15 +49,10 @@ async def test_wide_batch_continues_after_a_crash(world, is_member):
     assert stored_indexes(a) == (0, 0)
 
 
-@pytest.mark.parametrize("has_older_peer", [False, True])
 @simulated
-async def test_wide_batch_is_taken_over_and_returned(world, monkeypatch, has_older_peer):
+async def test_wide_batch_is_taken_over_and_returned(world):
     a, b = await funded_cluster(world, "ab")
     batch = await start(world, a)
-    if has_older_peer:
-        monkeypatch.setattr("maxwell.cluster.http.batches.ACTIVE_ROWS_SCHEMA", 1_000)
-        await asyncio.sleep(2)
-        assert stored_indexes(a) == (4, 4)
     a.crash()
     await await_holder(b)
     await asyncio.sleep(2)

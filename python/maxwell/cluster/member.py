@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions
+from maxwell.cluster.core.outdated_peers import upgrade_advice
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.disk_eviction import evict_jobs
 from maxwell.cluster.jobs.drain_mark import is_marked_drained, mark_drained, marked_deadline
@@ -155,15 +156,6 @@ class Member:
         """Whether cluster state is synced and nothing keeps this node from joining."""
         leases = self.reconciler.leases
         return self._is_synced and not (leases.has_name_conflict or leases.awaits_upgrade)
-
-    @property
-    def upgrade_advice(self) -> str:
-        """Advice about peers that run release 0.1; empty if there are none."""
-        names = ", ".join(self.reconciler.membership.ring.outdated)
-        return names and (
-            f"this release cannot work with Maxwell 0.1, which runs on {names}; "
-            "stop every such node, then upgrade it"
-        )
 
     @property
     def is_awaiting_lease(self) -> bool:
@@ -408,7 +400,7 @@ class Member:
                 "another name with `--name NAME`, or wait for that node's lease to expire if it "
                 "has failed"
             )
-        if advice := self.upgrade_advice:
+        if advice := upgrade_advice(self.reconciler.membership.ring):
             return advice
         if self.reconciler.has_lease(self.now_ms()):
             return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"

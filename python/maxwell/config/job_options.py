@@ -4,8 +4,8 @@ Every interface takes its options from `JOB_OPTIONS`, builds a `[[process]]` tab
 `maxwell.config.processes.read_process`. `--help` imports this module, so it must stay light.
 
 To add an option, add a row with its key, parser, flag and prerequisites, whether a grant holder may
-set it (by default, no), whether it pins a job to its node, and its row schema in a cluster. Use a
-schema above the last released one, so that older nodes skip such jobs.
+set it (by default, no), whether it pins a job to its node, and its row schema in a cluster. Set
+`schema` above the last released one, so that older nodes skip such jobs.
 
 Then add the public types: a `ProcessConfig` field with a default, a `Terms` key and, if `run` has
 the flag, an argument of `maxwell.run`. The daemon stores `ProcessConfig`, so raise
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
     from maxwell.config.table_reader import Table
 
+SCHEMA_MIN: Final = 7
+"""The row schema of release 0.4.0, which every running node of a cluster must support."""
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "refuse", "pause", "stop", "ignore")
@@ -73,7 +75,7 @@ class JobOption:
     """One key of `[[process]]`."""
 
     key: str
-    schema: int
+    schema: int = SCHEMA_MIN
     """The lowest version of a cluster's job rows that can hold it. Older nodes skip such jobs."""
     read: Callable[[Table, str], object] | None = None
     """Parses the key if it is set. None if `read_process` has to combine it with other keys."""
@@ -167,32 +169,32 @@ def _user(table: Table, key: str) -> str:
 
 JOB_OPTIONS: Final = (
     JobOption(
-        "name", schema=1, is_grantable=True,
+        "name", is_grantable=True,
         flag=Flag("--name", "NAME", ENVIRONMENT, "run submit",
             "Name of the process.  [default: derived from the program name]"),
     ),
-    JobOption("module", schema=1, workload="module", is_grantable=True, is_file=True),
-    JobOption("args", schema=1, read=_texts, workload="module", is_grantable=True),
-    JobOption("command", schema=1, read=_texts, is_grantable=True, pins="unless_carried"),
+    JobOption("module", workload="module", is_grantable=True, is_file=True),
+    JobOption("args", read=_texts, workload="module", is_grantable=True),
+    JobOption("command", read=_texts, is_grantable=True, pins="unless_carried"),
     JobOption(
-        "energy_max", schema=2, read=_positive_energy, field="energy_max_uj", is_grantable=True,
+        "energy_max", read=_positive_energy, field="energy_max_uj", is_grantable=True,
         flag=Flag("--energy-max", "ENERGY", LIMITS, "run submit race retry",
             "Lifetime limit on everything one job pays for, model calls included, such as 100kJ."),
     ),
     JobOption(
-        "spend_max", schema=1, read=lambda table, key: table.cost_microusd(key),
+        "spend_max", read=lambda table, key: table.cost_microusd(key),
         field="spend_max_microusd", workload="command", is_grantable=True,
         flag=Flag("--spend-max", "COST", LIMITS, "run submit retry",
             "Lifetime limit on the cost of a command's model calls, such as 0.50USD."),
     ),
     JobOption(
-        "conversation_spend_max", schema=7, read=lambda table, key: table.cost_microusd(key),
+        "conversation_spend_max", read=lambda table, key: table.cost_microusd(key),
         field="conversation_spend_max_microusd", workload="command", is_grantable=True,
         flag=Flag("--conversation-spend-max", "COST", LIMITS, "run submit",
             "Limit on the cost of each conversation that a command has with a model."),
     ),
     JobOption(
-        "on_spend_max", schema=4, workload="command", requires=("spend_max", None),
+        "on_spend_max", workload="command", requires=("spend_max", None),
         or_requires=("total_spend_max",),
         read=lambda table, key: table.choice(key, ON_SPEND_MAX, default="refuse"),
         flag=Flag("--on-spend-max", "ACTION", LIMITS, "submit",
@@ -200,7 +202,7 @@ JOB_OPTIONS: Final = (
             "`maxwell fund --spend-max` raises the limit.  [default: refuse]", values=ON_SPEND_MAX),
     ),
     JobOption(
-        "on_loop", schema=4, workload="command", is_grantable=True,
+        "on_loop", workload="command", is_grantable=True,
         read=lambda table, key: table.choice(key, ON_LOOP, default="warn"),
         flag=Flag("--on-loop", "ACTION", LIMITS, "run submit race",
             "What to do when a command's model calls repeat without new information: warn, refuse "
@@ -208,29 +210,29 @@ JOB_OPTIONS: Final = (
             values=ON_LOOP),
     ),
     JobOption(
-        "deadline", schema=1, field="deadline_ns", is_grantable=True,
+        "deadline", field="deadline_ns", is_grantable=True,
         read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
         flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit retry",
             "Time limit for the process, such as 75s."),
     ),
     JobOption(
-        "memory_max", schema=1, is_grantable=True,
+        "memory_max", is_grantable=True,
         flag=Flag("--memory-max", "SIZE", LIMITS, "run submit race retry",
             "Memory limit, such as 64MiB."),
     ),
     JobOption(
-        "disk_max", schema=5, read=_disk_size, field="disk_max_bytes", workload="command",
+        "disk_max", read=_disk_size, field="disk_max_bytes", workload="command",
         requires=("vm", True), is_grantable=True,
         flag=Flag("--disk-max", "SIZE", LIMITS, "run submit",
             "Disk space for what a VM writes to its directories and /tmp.  [default: 10GiB]"),
     ),
     JobOption(
-        "cores", schema=2, workload="command", is_grantable=True,
+        "cores", workload="command", is_grantable=True,
         flag=Flag("--cores", "N|all", LIMITS, "run submit race",
             "Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]"),
     ),
     JobOption(
-        "gpus", schema=5, workload="command", excludes="vm",
+        "gpus", workload="command", excludes="vm",
         read=lambda table, key: table.integer(key, default=0, minimum=0, maximum=GPUS_MAX),
         hint="a VM cannot use the host's GPUs; use confine = true instead",
         flag=Flag("--gpus", "N", LIMITS, "run submit race",
@@ -238,154 +240,154 @@ JOB_OPTIONS: Final = (
             "and pays for their energy above idle.", values="index"),
     ),
     JobOption(
-        "env", schema=1, is_grantable=True,
+        "env", is_grantable=True,
         flag=Flag("--env", "NAME=VALUE", ENVIRONMENT, "run submit race retry",
             "Set an environment variable. NAME alone passes its current value to a module or a "
             "sandboxed command.", repeats=True),
     ),
     JobOption(
-        "env_file", schema=2, keyword="env_files",
+        "env_file", keyword="env_files",
         flag=Flag("--env-file", "FILE", ENVIRONMENT, "run submit race retry",
             "Read variables from a file such as .env; --env overrides them.", repeats=True),
     ),
-    JobOption("env_only", schema=1, read=_switch, workload="command"),
+    JobOption("env_only", read=_switch, workload="command"),
     JobOption(
-        "folder", schema=1, keyword="cwd", workload="command", pins="unless_carried",
+        "folder", keyword="cwd", workload="command", pins="unless_carried",
         flag=Flag("--workdir --folder", "DIR", ENVIRONMENT, "submit",
             "Working directory of a command. Required for a remote node, except with --vm. With "
             "a grant, it is a local directory to upload.  [default: the current directory]"),
     ),
     JobOption(
-        "stdin", schema=1, is_grantable=True, is_file=True,
+        "stdin", is_grantable=True, is_file=True,
         flag=Flag("--input", "FILE[:GUEST]", ENVIRONMENT, "submit",
             "File to use as standard input. With :GUEST, make the file available to a module at "
             "that path instead, such as x.txt:/data/x.txt.", repeats=True),
     ),
-    JobOption("umask", schema=2, workload="command"),
+    JobOption("umask", workload="command"),
     JobOption(
-        "tty", schema=2, read=_switch, workload="command", excludes="vm",
+        "tty", read=_switch, workload="command", excludes="vm",
         hint="remove tty; for Python, set PYTHONUNBUFFERED=1 in env",
     ),
     JobOption(
-        "confine", schema=1, workload="command", is_grantable=True,
+        "confine", workload="command", is_grantable=True,
         flag=Flag("--confine", None, ISOLATION, "run submit race",
             "Run a command in a sandbox that exposes only the working and system directories, and "
             "blocks network access except model calls. SCRIPT.py is always sandboxed."),
     ),
     JobOption(
-        "vm", schema=3, workload="command", implies="confine", is_grantable=True,
+        "vm", workload="command", implies="confine", is_grantable=True,
         flag=Flag("--vm", None, ISOLATION, "run submit",
             "Run a command or script in a microVM with its own kernel, and the restrictions of "
             "--confine. The program must exist in the image. The default limits are 1 core and "
             "512MiB."),
     ),
     JobOption(
-        "image", schema=3, workload="command", implies="vm", is_grantable=True,
+        "image", workload="command", implies="vm", is_grantable=True,
         flag=Flag("--image", "IMAGE", ISOLATION, "run submit",
             "Name or digest of the VM's image, from `maxwell image ls`. Implies --vm.  [default: "
             "Debian with Python, built on first use]"),
     ),
     JobOption(
-        "emulate", schema=3, read=_switch, workload="command", implies="vm", is_grantable=True,
+        "emulate", read=_switch, workload="command", implies="vm", is_grantable=True,
         flag=Flag("--emulate", None, ISOLATION, "run submit",
             "Use emulation even if KVM works, which is slow and isolates less. Implies --vm."),
     ),
     JobOption(
-        "user", schema=5, read=_user, workload="command", requires=("vm", True), is_grantable=True,
+        "user", read=_user, workload="command", requires=("vm", True), is_grantable=True,
         flag=Flag("--user", "USER[:GROUP]", ISOLATION, "run submit",
             "User and group that run the command in a VM, as IDs or as names from the image."),
     ),
     JobOption(
-        "exclude", schema=5, read=_patterns, workload="command", requires=("vm", True),
+        "exclude", read=_patterns, workload="command", requires=("vm", True),
         applies_to_carry=True, is_grantable=True,
         flag=Flag("--exclude", "PATTERN", ISOLATION, "run submit",
             "Do not copy matching paths in the working directory to or from a VM or a --carry "
             "job. Uses gitignore syntax, and adds to .maxwellignore.", repeats=True),
     ),
     JobOption(
-        "dirs", schema=1, requires=("confine", True), pins="always",
+        "dirs", requires=("confine", True), pins="always",
         flag=Flag("--dir", "HOST[:GUEST][:ro]", ISOLATION, "run submit race",
             "Mount a host directory for a module or a confined command; :ro makes it read-only. "
             "For a command, GUEST defaults to the host path.", repeats=True),
     ),
     JobOption(
-        "allow_hosts", schema=2, read=read_allow_hosts, workload="command",
+        "allow_hosts", read=read_allow_hosts, workload="command",
         requires=("confine", True), is_grantable=True,
         flag=Flag("--allow-host", "NAME[:PORT]", ISOLATION, "run submit race",
             "Allow a confined command to connect to this host, '*.DOMAIN' or all public hosts "
             "('*') through an HTTP proxy. The default ports are 80 and 443.", repeats=True),
     ),
     JobOption(
-        "publish", schema=5, read=_ports, workload="command", requires=("confine", True),
+        "publish", read=_ports, workload="command", requires=("confine", True),
         is_grantable=True, pins="always",
         flag=Flag("--publish -p", "[HOST_PORT:]PORT", ISOLATION, "run submit",
             "Forward a TCP port on the host's 127.0.0.1 to PORT in a VM or a confined command. "
             "HOST_PORT defaults to PORT, and 0 picks a free one. Short form: -p.", repeats=True),
     ),
     JobOption(
-        "requests", schema=1, read=_texts, workload="module", pins="always",
+        "requests", read=_texts, workload="module", pins="always",
         flag=Flag("--request", "NAME", ISOLATION, "submit",
             "Allow a module to use this outbound request rule from the node's configuration.",
             repeats=True),
     ),
     JobOption(
-        "models", schema=1, read=_texts, pins="always",
+        "models", read=_texts, pins="always",
         flag=Flag("--model", "NAME", MODELS, "submit",
             "Allow the job to call this model from the node's configuration. A command calls a "
             "transformer through the OpenAI API.", repeats=True),
     ),
     JobOption(
-        "model_servers", schema=2, read=read_model_servers, workload="command",
+        "model_servers", read=read_model_servers, workload="command",
         flag=Flag("--model-server", "ADDRESS", MODELS, "run submit race",
             "Charge a command for the CPU time and GPU energy that this local model server, such "
             "as localhost:8080, uses during its calls. The server's models then need no tariff.",
             repeats=True),
     ),
     JobOption(
-        "fallback_price", schema=4, read=read_fallback_price, field="fallback_price_microusd",
+        "fallback_price", read=read_fallback_price, field="fallback_price_microusd",
         workload="command",
         flag=Flag("--fallback-price", "IN,OUT", MODELS, "run submit race",
             "Price of a million input and output tokens of a model that has no known price, such "
             "as 15USD,75USD."),
     ),
     JobOption(
-        "model_wait_max", schema=6, read=_duration_or_zero, field="model_wait_max_ns",
+        "model_wait_max", read=_duration_or_zero, field="model_wait_max_ns",
         workload="command", is_grantable=True,
         flag=Flag("--model-wait-max", "DURATION", MODELS, "run submit race",
             "Longest time to hold a model call for a rate limit or an overloaded provider, after "
             "which it gets a 429. 0 passes the provider's refusals through.  [default: 1h]"),
     ),
     JobOption(
-        "rewards", schema=2, read=_texts,
+        "rewards", read=_texts,
         flag=Flag("--reward", "NAME", MODELS, "submit",
             "Allow the job to earn this reward from the node's configuration.", repeats=True),
     ),
     JobOption(
-        "account", schema=1, is_grantable=True,
+        "account", is_grantable=True,
         flag=Flag("--account", "NAME", FUNDING, "submit",
             "Account that pays for the job.  [default: the `default` account]"),
     ),
     JobOption(
-        "funds", schema=1, read=lambda table, key: table.energy_uj(key, default=None),
+        "funds", read=lambda table, key: table.energy_uj(key, default=None),
         field="funds_uj", is_grantable=True,
         flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit retry",
             "Initial balance, such as 5J. Does not limit model calls.  [default: refills "
             "up to --energy-max, else 1MJ per GPU, else 10kJ; 20J for a module without a limit]"),
     ),
     JobOption(
-        "top_up", schema=1, read=_switch, is_grantable=True,
+        "top_up", read=_switch, is_grantable=True,
         flag=Flag("--top-up", None, FUNDING, "submit",
             "Refill the process's balance from its account."),
     ),
     JobOption(
-        "on_broke", schema=2, is_grantable=True,
+        "on_broke", is_grantable=True,
         read=lambda table, key: table.choice(key, ON_BROKE, default="kill"),
         flag=Flag("--on-exhausted --on-broke", "ACTION", FUNDING, "submit",
             "Kill the job when it runs out of credits, or pause it until `maxwell fund`.  "
             "[default: kill]", values=ON_BROKE),
     ),
     JobOption(
-        "pause_reserve", schema=2, read=_positive_energy, field="pause_reserve_uj",
+        "pause_reserve", read=_positive_energy, field="pause_reserve_uj",
         requires=("on_broke", "pause"), or_requires=("on_spend_max", "on_loop"), is_grantable=True,
         flag=Flag("--pause-reserve", "ENERGY", FUNDING, "submit",
             "Part of the job's funds to set aside for rent while it is paused.  [default: 10 "
@@ -393,7 +395,7 @@ JOB_OPTIONS: Final = (
             "awaits approval is refilled instead]"),
     ),
     JobOption(
-        "urgency", schema=1, read=lambda table, key: table.ratio(key, default=0, scale=1_000),
+        "urgency", read=lambda table, key: table.ratio(key, default=0, scale=1_000),
         field="urgency_millis", excludes="bid_ppm", is_grantable=True,
         hint="set either urgency for automatic bidding or bid_ppm for a fixed bid",
         flag=Flag("--urgency", "0..1", FUNDING, "submit",
@@ -401,66 +403,66 @@ JOB_OPTIONS: Final = (
             values="fraction"),
     ),
     JobOption(
-        "bid_ppm", schema=1, keyword="bid", is_grantable=True,
+        "bid_ppm", keyword="bid", is_grantable=True,
         read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=2**53),
         flag=Flag("--bid", "PRICE", FUNDING, "submit",
             "Fixed bid in credits per microjoule, such as 1.5.", values="number"),
     ),
-    JobOption("horizon", schema=1, read=_positive_energy, field="horizon_uj", is_grantable=True),
+    JobOption("horizon", read=_positive_energy, field="horizon_uj", is_grantable=True),
     JobOption(
-        "start_after", schema=1, read=lambda table, key: table.duration_ns(key, default=0),
+        "start_after", read=lambda table, key: table.duration_ns(key, default=0),
         field="start_after_ns", is_grantable=True,
     ),
     JobOption(
-        "count", schema=1, is_grantable=True,
+        "count", is_grantable=True,
         flag=Flag("--count", "N", BATCHES, "submit",
             "Run a batch of N jobs, NAME-1 to NAME-N, each with its number in MAXWELL_INDEX. "
             "Funds and limits apply to each job.", values="count"),
     ),
     JobOption(
-        "parallel", schema=2, requires=("count", None), is_grantable=True,
+        "parallel", requires=("count", None), is_grantable=True,
         flag=Flag("--parallel", "N", BATCHES, "submit retry",
             "Run at most N jobs of the batch at once and queue the rest.  [default: up to 1024; "
             "under a dollar limit, as many as the provider has room for]", values="count"),
     ),
     JobOption(
-        "total_spend_max", schema=6, read=lambda table, key: table.cost_microusd(key),
+        "total_spend_max", read=lambda table, key: table.cost_microusd(key),
         field="total_spend_max_microusd", workload="command", requires=("count", None),
         is_grantable=True,
         flag=Flag("--total-spend-max", "COST", BATCHES, "submit retry",
             "Limit on the cost of all the batch's model calls, across restarts and retries."),
     ),
     JobOption(
-        "escalate", schema=6, read=lambda table, key: table.text(key, default=""),
+        "escalate", read=lambda table, key: table.text(key, default=""),
         requires=("count", None), is_grantable=True, pins="unless_carried",
         flag=Flag("--escalate", "NAME=VALUE,…", BATCHES, "submit",
             "Run each of --tasks with the first value as {NAME}, and each unsolved one again with "
             "the next."),
     ),
     JobOption(
-        "failures_max", schema=6, requires=("count", None), is_grantable=True,
+        "failures_max", requires=("count", None), is_grantable=True,
         read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=1_000_000),
         flag=Flag("--failures-max", "N", BATCHES, "submit retry",
             "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
     ),
     JobOption(
-        "judge", schema=7, read=_shell_command, workload="command",
+        "judge", read=_shell_command, workload="command",
         flag=Flag("--judge", "COMMAND", BATCHES, "submit retry",
             "Shell command that runs after each attempt, in its directory and with its output as "
             "standard input. Exit code 0 means solved."),
     ),
     JobOption(
-        "judge_folder", schema=7, workload="command", requires=("judge", None),
+        "judge_folder", workload="command", requires=("judge", None),
     ),
     JobOption(
-        "restart", schema=1, is_grantable=True,
+        "restart", is_grantable=True,
         read=lambda table, key: table.choice(key, RESTARTS, default="never"),
         flag=Flag("--restart", "POLICY", BATCHES, "submit",
             "Restart policy: never, when the process is lost to a worker or node failure, when "
             "it fails, or whenever it exits.  [default: never]", values=RESTARTS),
     ),
     JobOption(
-        "retries", schema=2, requires=("restart", "on-failure"), is_grantable=True,
+        "retries", requires=("restart", "on-failure"), is_grantable=True,
         read=lambda table, key: table.integer(key, default=0, minimum=0, maximum=RETRIES_MAX),
         flag=Flag("--retries", "N", BATCHES, "submit",
             "Maximum number of restarts with --restart on-failure.  [default: 3]", values="index"),

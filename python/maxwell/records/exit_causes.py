@@ -98,8 +98,8 @@ _OLD_REASONS: Final[dict[str, tuple[tuple[str, Cause], ...]]] = {
 }
 """The reasons that come without a cause, by outcome. The first match applies.
 
-Older versions wrote most of them. The rest are current, because an older node in a cluster drops
-the cause from the statuses that it relays.
+Older versions wrote most of them. The rest are current, because an older node in a cluster dropped
+the cause from the statuses that it stored for newer ones.
 """
 
 

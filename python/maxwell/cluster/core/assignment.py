@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from maxwell.cluster.core.job_status import yields_to
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.core.placement import JOB_MW, choose_node, has_cheaper_peer
-from maxwell.cluster.core.row_versions import with_required_schema
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow, NodeRow, RemoteAttempt
+from maxwell.cluster.core.row_versions import required_schema
+from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
 from maxwell.records.attempts import ATTEMPTS_MAX
 
 if TYPE_CHECKING:
@@ -64,13 +64,13 @@ class JobAssignment:
 
         Assumes that funds for running the job on another node are already reserved.
         """
-        return self.choose_node(replace(self._versioned(row), grants=("any",)))
+        return self.choose_node(replace(row, schema=required_schema(row), grants=("any",)))
 
     def first_node(self, row: JobRow) -> str:
         """Returns the node for a new job, or an empty string to leave it waiting."""
         if row.gpus:
             return ""  # It must not overtake the jobs in `GpuQueue`.
-        row = replace(self._versioned(row), grants=("any",))
+        row = replace(row, schema=required_schema(row), grants=("any",))
         if not self.is_queued(row):
             target = self.choose_node(row)
             return "" if target == self._name and not self.can_claim(row) else target
@@ -82,7 +82,7 @@ class JobAssignment:
         before = self._cache.rows.get(row.name)
         if before is not None and not yields_to(before, row):
             return None
-        row = self._versioned(row)
+        row = replace(row, schema=required_schema(row))
         if before is not None and before.lives:
             row = replace(row, lives=before.lives, fence=before.fence)
         if target == self._name and self._leases.epoch:
@@ -90,16 +90,11 @@ class JobAssignment:
         self.count_assignment(target)
         return self._cache.write(replace(row, node=target))
 
-    def _versioned(self, row: JobRow) -> JobRow:
-        return with_required_schema(row, self._members.ring.schema)
-
     def is_queued(self, row: JobRow) -> bool:
         """Returns whether a job waits for free cores. A single job does so only once."""
-        if not self.has_queue or row.schema < QUEUE_SCHEMA or row.is_urgent or _is_tied(row):
+        if not self.has_queue or row.is_urgent or _is_tied(row):
             return False
-        nodes, ring = self._members.nodes, self._members.ring
-        is_newer = row.schema > ring.schema
-        if is_newer and any(nodes[name].schema_max < row.schema for name in ring.up):
+        if row.schema > self._members.ring.schema:
             return False  # A node that cannot read the row would discard its message.
         return not row.gpus and (bool(row.batch) or not row.fence)
 
@@ -110,7 +105,7 @@ class JobAssignment:
             return False
         if row.home == self._name and not self.holds_accounts():
             return False
-        if row.schema < QUEUE_SCHEMA or _is_tied(row):
+        if _is_tied(row):
             return True
         if row.gpus and capacity.free_gpus() < row.gpus:
             return False
@@ -205,7 +200,9 @@ class JobAssignment:
         # A home node pays from its own ledger, which is empty while a peer holds its accounts.
         is_home = node.name == row.home
         is_funded = self._members.ring.holder_of(row.home) == row.home if is_home else row.grants
-        if not is_funded or node.schema_max < max(QUEUE_SCHEMA, row.schema) or node.gpus < row.gpus:
+        if not is_funded or node.gpus < row.gpus:
+            return False
+        if node.schema_max < row.schema:
             return False
         is_local = node.name == self._name
         if row.vm_checkpoint is not None:
@@ -216,7 +213,7 @@ class JobAssignment:
             return False
         if row.vm is not None and not node.runs_vms:
             return False
-        if not {*row.required_providers} <= {*node.providers}:
+        if not {*row.providers} <= {*node.providers}:
             return False
         return not (is_local and (self._leases.is_draining or self._capacity.is_full))
 

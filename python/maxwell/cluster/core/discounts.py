@@ -40,8 +40,4 @@ def evacuation_price_ppm(node: NodeRow, cluster: Reconciler) -> int | None:
         return None
     has_hot_peer = any(peer.is_up and peer.heat in OVERHEATED for peer in cluster.nodes.values())
     is_offered = has_hot_peer and node.state == "up" and node.heat not in OVERHEATED
-    is_charged = node.has_evacuees or any(  # Older nodes do not set the field.
-        job.discount_ppm and job.node == node.name and job.state in ("reserved", "running")
-        for job in cluster.unsettled.values()
-    )
-    return node.price_ppm - node.discount_ppm if is_offered or is_charged else None
+    return node.price_ppm - node.discount_ppm if is_offered or node.has_evacuees else None

@@ -60,7 +60,7 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     if row.gpus:
         needs = [f"{row.gpus} free GPUs" if row.gpus > 1 else "a free GPU"]
     needs += [f"{format_bytes(row.memory_bytes)} of free memory"] if row.memory_bytes else []
-    if providers := row.required_providers:
+    if providers := row.providers:
         needs.append(f"a key for {' and '.join(providers)} in its environment")
     detail = f" with {' and '.join(needs)}{detail}"
     return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
@@ -316,10 +316,7 @@ def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool
 
 
 def with_missing_results(ending: str, error: str) -> str:
-    """Returns an exit record that reports `error`, if there is one.
-
-    Older nodes drop unknown fields of a row, but preserve and report its exit record.
-    """
+    """Returns an exit record that reports `error`, if there is one."""
     ended = exit_record_of(ending) if error else None
     return ending if ended is None else _encode(without_results(ended, error)).decode()
 

@@ -13,7 +13,6 @@ from maxwell.cluster.core.state_schema import (
     LEASE_MS,
     MARGIN_MS,
     OVERHEATED,
-    QUEUE_SCHEMA,
     SCHEMA_VERSION,
     NodeRow,
     NodeState,
@@ -159,9 +158,9 @@ class LeaseManager:
 
     @property
     def awaits_upgrade(self) -> bool:
-        """Whether this node may not join, because a peer of release 0.1 may still hold a lease."""
+        """Whether this node may not join, because an outdated peer may still hold a lease."""
         own = self._members.nodes.get(self._name)
-        if self._has_joined or (own and own.is_up and own.schema_max >= QUEUE_SCHEMA):
+        if self._has_joined or (own and own.is_up and not own.is_outdated):
             return False  # Leaving would pause its jobs.
         outdated = self._members.ring.outdated
         return any(self.silent_ms(name) <= LEASE_MS + MARGIN_MS for name in outdated)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, SCHEMA_VERSION
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,8 +33,9 @@ class Ring:
     """The roles that follow from the members' announced states, as node `name` sees them.
 
     Attributes:
-        outdated: the peers that are up on release 0.1. They are watched, but have no role.
-        schema: the newest schema version that every member of a later release supports.
+        outdated: the peers that are up on a release before 0.4.0. They are watched, but have no
+            role; see `outdated_peers`.
+        schema: the newest schema version that every node in `up` supports.
         up: the other nodes that are up, in name order.
         group: the next `GROUP_SIZE` of them after this node.
         watched: the peers whose heartbeats this node receives.
@@ -42,11 +43,13 @@ class Ring:
     """
 
     def __init__(self, name: str, nodes: Mapping[str, NodeRow]) -> None:
-        old = {n for n, row in nodes.items() if row.schema_max < QUEUE_SCHEMA}
-        self.outdated: Final = sorted(n for n in old - {name} if nodes[n].is_up)
-        rows = [row for row in nodes.values() if row.is_up and row.name not in self.outdated]
-        versions = (row.schema_max for n, row in nodes.items() if not (row.is_removed or n in old))
+        live = [row for row in nodes.values() if row.is_up]
+        # This node's own row is from its previous release until its first heartbeat.
+        peers = [row for row in live if row.name != name]
+        self.outdated: Final = sorted(row.name for row in peers if row.is_outdated)
+        versions = [row.schema_max for row in peers if not row.is_outdated]
         self.schema: Final = min([SCHEMA_VERSION, *versions])
+        rows = [row for row in live if row.name not in self.outdated]
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
         self._sick = frozenset(row.name for row in rows if row.problem)

@@ -1,9 +1,11 @@
-"""Encodes and decodes versioned rows, so that nodes of different releases can share a cluster.
+"""Encodes and decodes versioned rows, and converts those that earlier releases stored.
 
-A node drops unknown fields when it rewrites a row. Each job therefore gets the lowest schema
-version that can represent it at submission, and only nodes that support that version handle it.
-Rows after version 1 are wrapped in an envelope that names their version.
-`maxwell.config.job_options` has the version that each job option requires.
+A node drops unknown fields when it rewrites a row. A job's row therefore has the lowest schema
+version that can represent its options, and only nodes that support that version handle it.
+`maxwell.config.job_options` has the version that each option requires.
+
+Rows after version 1 are wrapped in an envelope that names their version. The rows of nodes stay at
+version 1, so that every release can see which nodes are up.
 """
 
 from __future__ import annotations
@@ -15,20 +17,11 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
-from maxwell.cluster.core.state_schema import (
-    QUEUE_SCHEMA,
-    ROW_BYTES_MAX,
-    SCHEMA_VERSION,
-    JobRow,
-    NodeRow,
-)
-from maxwell.config.job_options import JOB_OPTIONS
-from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
-SUBMISSION_SCHEMA: Final = 7
-"""The first schema with carried paths, named servers, wildcard hosts and `on_loop = "refuse"`."""
 
 
 class UnsupportedSchemaError(Exception):
@@ -46,21 +39,12 @@ _node_decoder: Final = msgspec.json.Decoder(NodeRow)
 _job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
-def with_required_schema(row: JobRow, minimum: int = QUEUE_SCHEMA) -> JobRow:
-    """Returns a new job's row with the lowest schema version that can represent it."""
+def required_schema(row: JobRow) -> int:
+    """Returns the lowest schema version that can represent a new job or batch."""
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, Any] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
-    if (
-        "carried" in submission
-        # An older node would give the job a named server's key, and not count its calls.
-        or SERVERS_VARIABLE in (process.get("env") or ())
-        or "*" in str(process.get("allow_hosts"))
-        or process.get("on_loop") == "refuse"
-    ):
-        versions.append(SUBMISSION_SCHEMA)
-    versions += [row.schema] if row.encrypted_env else []
-    return replace(row, schema=max(minimum, QUEUE_SCHEMA, *versions))
+    return max(versions, default=SCHEMA_MIN)
 
 
 def encode_row(row: NodeRow | JobRow) -> bytes:
@@ -95,7 +79,24 @@ def decode_job(data: bytes) -> JobRow:
         UnsupportedSchemaError: if the row requires a newer release.
         msgspec.DecodeError: if the row is invalid.
     """
-    return _job_decoder.decode(_unwrap(data))
+    return _converted(_job_decoder.decode(_unwrap(data)))
+
+
+def decode_bare_job(data: bytes | str) -> JobRow:
+    """Decodes a job row without an envelope, such as the template that a batch has stored."""
+    return _converted(_job_decoder.decode(data))
+
+
+def _converted(row: JobRow) -> JobRow:
+    """Returns the row of any earlier release in the current form. The next write stores that.
+
+    The defaults of all other fields that were added since version 1 are right for an old row.
+    """
+    if row.schema >= SCHEMA_MIN:
+        return row
+    if row.vm is not None and not row.providers:
+        row = replace(row, providers=row.vm.providers)
+    return replace(row, schema=SCHEMA_MIN)
 
 
 def _unwrap(data: bytes) -> bytes:

@@ -9,23 +9,12 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.model_bill import ModelBill
 
-QUEUE_SCHEMA: Final = 5
-"""The oldest schema of a peer or a new job. Stored jobs of release 0.1 skip the work queue."""
-PAYER_SCHEMA: Final = 6
-"""The first schema whose nodes reserve model calls on the paying account's node."""
-ESCALATION_SCHEMA: Final = 7
-"""The first schema whose nodes can take over a batch that escalates."""
-ACTIVE_ROWS_SCHEMA: Final = 7
-"""The first schema whose nodes read `Replica.active`."""
-DRAIN_DEADLINE_SCHEMA: Final = 7
-CHARGES_SCHEMA: Final = 7
-"""From this version, a report on model calls names its job."""
 # No row holds an option that always pins its job.
-SCHEMA_VERSION: Final = max(PAYER_SCHEMA, *(o.schema for o in JOB_OPTIONS if o.pins != "always"))
+SCHEMA_VERSION: Final = max(option.schema for option in JOB_OPTIONS if option.pins != "always")
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -109,6 +98,11 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         """Whether the node is running jobs and serving requests."""
         return self.state in ("up", "draining")
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the node last ran a release that this one cannot share a cluster with."""
+        return self.schema_max < SCHEMA_MIN
+
 
 class TopUp(msgspec.Struct, frozen=True, gc=False):
     """Credits added to a job that runs on a node other than its home node."""
@@ -135,7 +129,7 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     discount_ppm: int = 0
     """The credits per microjoule that the executing node deducts from the bill."""
     used: tuple[int, ...] = ()
-    """The `Used.counters` of a bill that could not be delivered. An older node may drop it."""
+    """The `Used.counters` of a bill that could not be delivered."""
     call_credits: int = 0
     """The same for `Bill.call_credits`."""
     call_counts: tuple[int, ...] = ()
@@ -151,7 +145,7 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     discount_credits: int = 0
     """The evacuation discount, which `paid_credits` excludes."""
     bits_q32: int = 0
-    """The verified bits. An older node may drop it."""
+    """The verified bits."""
 
     def __add__(self, other: AttemptCost) -> AttemptCost:
         return AttemptCost(
@@ -198,7 +192,7 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     is_implicit: bool = False
     """Whether it was submitted without `--carry`, and so starts on its home node if it can."""
     providers: tuple[str, ...] = ()
-    """A copy of `JobRow.providers`, which older nodes obey and preserve."""
+    """Where release 0.2 stored `JobRow.providers`. Only `row_versions` reads it."""
     excluded: tuple[str, ...] = ()
     """Relative paths in the submitted directory that were not sent and must not be written."""
     has_unsaved_files: bool = False
@@ -237,7 +231,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     encrypted_env: str = ""
     """The job's environment variables, if `work` omits them; see `env_encryption`."""
     copies: tuple[str, ...] = ()
-    """The nodes that store `folder`, once an attempt has changed it. An older node may drop it."""
+    """The nodes that store `folder`, once an attempt has changed it."""
     sent: str = ""
     """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""
@@ -257,10 +251,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     previous: tuple[tuple[str, int], ...] = ()
     """The node and process ID of the latest earlier attempts, oldest first."""
     previous_cost: AttemptCost = NO_COST
-    """The total cost of earlier attempts, except those whose node failed.
-
-    Only batch totals use it, so it needs no schema version: an older node may drop it.
-    """
+    """The total cost of earlier attempts, except those whose node failed."""
     made_at: str = ""
     """The submission time in UTC, ISO 8601."""
     state: JobState = "waiting"
@@ -293,26 +284,26 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The node on which a pinned process last reused this finished job's name."""
     vm: VmJob | None = None
     evacuated_from: str = ""
-    """The overheated node that the previous attempt left. An older node may drop it."""
+    """The overheated node that the previous attempt left."""
     discount_ppm: int = 0
     """The latest attempt's `RemoteAttempt.discount_ppm`, which outlasts its bill."""
     batch: str = ""
-    """The name of the job's batch. An older node may drop it."""
+    """The name of the job's batch."""
 
     memory_bytes: int = 0
-    """The memory that a node must have free to take the job. An older node may drop it."""
+    """The memory that a node must have free to take the job."""
     is_urgent: bool = False
-    """Whether the job joins a node's auction without waiting for cores. Also droppable."""
+    """Whether the job joins a node's auction without waiting for cores."""
     failed_on: tuple[str, ...] = ()
-    """The nodes of the latest failed attempts, which a retry avoids. Also droppable."""
+    """The nodes of the latest failed attempts, which a retry avoids."""
     avoided: tuple[str, ...] = ()
-    """The nodes on which its batch fails. Also droppable."""
+    """The nodes on which its batch fails."""
     is_paused: bool = False
-    """Whether `maxwell pause` applies, so that the next attempt starts paused. Also droppable."""
+    """Whether `maxwell pause` applies, so that the next attempt starts paused."""
     is_paced: bool = False
-    """Whether a node takes the batch's jobs only as its provider has room. Also droppable."""
+    """Whether a node takes the batch's jobs only as its provider has room."""
     is_task: bool = False
-    """Whether its batch has a task list, so that conflicting results fail it. Also droppable."""
+    """Whether its batch has a task list, so that conflicting results fail it."""
     has_daily_limit: bool = False
     """Whether its account has a daily limit, so that its models need a price."""
     kill_reason: str | None = None
@@ -324,9 +315,9 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     awaits_space: bool = False
     """Whether the results wait until `directory_node` can write to its disk again."""
     lost_bills: tuple[tuple[int, tuple[ModelBill, ...]], ...] = ()
-    """The fence and last `usage.models` of attempts on failed nodes. An older node may drop it."""
+    """The fence and last `usage.models` of attempts on failed nodes."""
     overbilled: tuple[ModelBill, ...] = ()
-    """By how much those proved too high when their nodes returned. Also droppable."""
+    """By how much those proved too high when their nodes returned."""
 
     @property
     def is_placeholder(self) -> bool:
@@ -353,11 +344,6 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     def awaits_its_node(self) -> bool:
         """Whether no peer restarts or ends the job if its node fails."""
         return self.restart == "never" and self.kill_reason is None
-
-    @property
-    def required_providers(self) -> tuple[str, ...]:
-        """`providers`, even in the row of a VM that an older node has written."""
-        return self.providers or (() if self.vm is None else self.vm.providers)
 
     @property
     def vm_checkpoint(self) -> VmCheckpoint | None:

@@ -53,8 +53,8 @@ def _incomplete_search_error(subject: str, nodes: Iterable[str]) -> NodeError:
         f"{subject} not found, but may be on a node that is not responding: "
         f"{', '.join(sorted(nodes))}",
         code="MX2031",
-        hint="run `maxwell node ls` to check whether the node is down or needs an upgrade; remove "
-        "a retired node with `maxwell node rm NAME`",
+        hint="run `maxwell node ls` to check whether the node is down; remove a retired node "
+        "with `maxwell node rm NAME`",
     )
 
 
@@ -187,8 +187,8 @@ class HomeNodes:
             except GrantError as error:
                 if self._peers - self._issuers.keys():
                     error.hint = (
-                        "the node that issued the grant may be down or run an older version; try "
-                        "again later, or connect to that node"
+                        "the node that issued the grant may be down; try again later, or connect "
+                        "to that node"
                     )
                 raise
         return await self.of_grant(grant.id, grant.mint)

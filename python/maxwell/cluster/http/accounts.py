@@ -13,8 +13,9 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
+from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.http.account_home_lookup import home_down_error
-from maxwell.cluster.http.daily_limits import announce_limit, check_can_limit
+from maxwell.cluster.http.daily_limits import announce_limit
 from maxwell.config.account_names import is_qualified, join_account, split_account
 from maxwell.daemon.http.grant_auth import read_grant_limit, read_grant_terms
 from maxwell.daemon.http.responses import json_response
@@ -131,11 +132,10 @@ class AccountHandlers:
     async def _limit(self, request: Request, node: str, name: str) -> Response:
         body = await read_json_body(request, api.AccountLimit)
         operation = messages.LimitAccount(name, read_daily_limit(body.spend_max))
-        account, home = split_account(name)
-        if is_limited := operation.daily_microusd is not None:
-            check_can_limit(self._member, home or node, account)
         limited = await self._apply(node, operation, requests.limit_account(name, body.spend_max))
         if node == self._member.name:
+            account, home = split_account(name)
+            is_limited = operation.daily_microusd is not None
             announce_limit(self._member, home or node, account, is_limited=is_limited)
         return json_response(limited)
 
@@ -198,6 +198,7 @@ class AccountHandlers:
         return replace(account, name=split_account(account.name).name, node=node)
 
     async def _forward(self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
+        check_not_outdated(self._member.reconciler.membership.ring, node)
         path = call.path.replace("%40", "@")  # The relay does not decode paths.
         try:
             response = await self._member.relay.request(node, call.method, path, call.body)

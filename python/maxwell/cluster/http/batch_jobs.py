@@ -114,7 +114,7 @@ class BatchJob:
         self.kill_at_ms = 0
 
     def row(self, template: JobRow, share: str, clock: Clock) -> JobRow:
-        """Returns the job's first row, as a plain job that older nodes can run."""
+        """Returns the job's first row, without the settings of the whole batch."""
         spec = msgspec.json.decode(template.work, type=api.Submission)
         process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
         if total := (spec.process or {}).get("total_spend_max"):

@@ -78,5 +78,4 @@ class BatchWindow:
 
 def _requirements(batch: Batch) -> Hashable:
     row = batch.template
-    providers = row.required_providers
-    return row.home, row.account, row.funds, row.cores, row.gpus, row.memory_bytes, providers
+    return row.home, row.account, row.funds, row.cores, row.gpus, row.memory_bytes, row.providers

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import ACTIVE_ROWS_SCHEMA, CHARGES_SCHEMA, JobRow
+from maxwell.cluster.core.row_versions import decode_bare_job
 from maxwell.cluster.http.batch_corrections import (
     BatchCorrections,
     counted_status,
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from maxwell.api import models as api
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.job_registration import JobRegistration
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.kill import JobKiller
@@ -111,8 +112,7 @@ class BatchSubmitter:
     async def submit(self, request: messages.Submit, template: JobRow) -> list[str]:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
-        schema = self._member.reconciler.membership.ring.schema
-        request = replace(request, has_charges=schema >= CHARGES_SCHEMA)
+        request = replace(request, has_charges=True)
         if template.folder_at:
             exclude = msgspec.json.decode(template.work)["process"].get("exclude", [])
             work = msgspec.json.encode({"process": {"exclude": exclude}}).decode()
@@ -219,14 +219,12 @@ class BatchSubmitter:
         held = {number for number, batch in self._batches.items() if self._is_held(batch)}
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
         used = {b.state.number: self._used_nodes(b) for b in {job.batch for job in exits}}
-        is_mixed = member.reconciler.membership.ring.schema < ACTIVE_ROWS_SCHEMA
-        request = replace(request, used_nodes=used, has_older_peers=is_mixed)
+        request = replace(request, used_nodes=used)
         response = await self._engine.request(request, ClusterBatches)
         self._is_admitting = response.is_admitting
         if response.carried is not None:
             member.files.retry_inputs = {
-                name: msgspec.json.decode(row, type=JobRow)
-                for name, row in response.carried.items()
+                name: decode_bare_job(row) for name, row in response.carried.items()
             }
         for job in exits:
             self._forget(job)
@@ -286,10 +284,10 @@ class BatchSubmitter:
     def _update(self, state: ClusterBatch) -> None:
         batch = self._batches.get(state.number)
         if batch is None:
-            batch = Batch(state, msgspec.json.decode(state.template, type=JobRow), state.tasks)
+            batch = Batch(state, decode_bare_job(state.template), state.tasks)
             self._batches[state.number] = batch
         elif state.template:  # Its total may have been raised.
-            batch.template = msgspec.json.decode(state.template, type=JobRow)
+            batch.template = decode_bare_job(state.template)
         is_cancelled = state.cancellation != batch.state.cancellation
         avoids_others = state.avoided_nodes != batch.state.avoided_nodes
         batch.state = replace(state, template="", tasks=None, active=[])

@@ -40,7 +40,7 @@ class PeerKeys:
         return next((grant for grant in answers if grant is not None), None)
 
     async def _ask(self, peer: str, key: str) -> str | None:
-        with suppress(MaxwellError):  # The peer is down, or runs an older release.
+        with suppress(MaxwellError):  # The peer is down.
             relay = self._member.relay
             response = await relay.request(
                 peer, "POST", _PATH, key.encode(), timeout_s=PEER_TIMEOUT_S

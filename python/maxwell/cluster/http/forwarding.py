@@ -45,7 +45,7 @@ class _ForwardedSubmission(msgspec.Struct, frozen=True):
     submission: api.Submission
     directory: CarriedDirectory | None
     has_default_parallel: bool = False
-    """Taken out of `submission`, where an older home node would reject it."""
+    """Repeats the field of `submission`, because a node of 0.4.0 reads and writes only this."""
 
 
 class HomeForwarder:
@@ -183,11 +183,7 @@ class HomeForwarder:
         if "judge" in (spec.process or {}):  # Only this node can check its files.
             await to_submit_request(spec, self._uploads)
         directory = await self._handlers.router.pack(submission)
-        if directory:  # An older home ignores `directory.patterns`, but rejects `exclude` by name.
-            spec = directory.add_patterns(spec)
-        forwarded = _ForwardedSubmission(
-            replace(spec, has_default_parallel=False), directory, spec.has_default_parallel
-        )
+        forwarded = _ForwardedSubmission(spec, directory, spec.has_default_parallel)
         return self._proxy.to(
             node,
             grant=None,

@@ -22,6 +22,7 @@ from maxwell.cluster.core.job_status import (
     process_of,
 )
 from maxwell.cluster.core.move_explanation import describe_cost, describe_history
+from maxwell.cluster.core.outdated_peers import outdated_peers_error
 from maxwell.cluster.http.batch_wait import wait_through_takeover
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
@@ -146,7 +147,7 @@ class LocalHandlers(Handlers):
         """Explains the wait of a batch's next job, if only some nodes have its provider."""
         rows = self._member.reconciler.unsettled.values()
         waiting = (row for row in rows if row.batch == batch and row.state == "waiting")
-        return next((describe_status(row) for row in waiting if row.required_providers), "")
+        return next((describe_status(row) for row in waiting if row.providers), "")
 
     @property
     def _is_evacuating(self) -> bool:
@@ -205,7 +206,7 @@ class LocalHandlers(Handlers):
     async def kill(self, request: Request) -> Response:
         """Kills a local process or batch.
 
-        An older peer that cannot decode a job's row also uses this endpoint to kill the job.
+        A peer whose schema is too old for a job's row also uses this endpoint to kill the job.
         """
         if REQUEST_GRANT.get():
             return await super().kill(request)
@@ -319,7 +320,7 @@ class ClusterHandlers(LocalHandlers):
         if member.is_connected:
             return await self.router.submit(submission)
         if may_be_stored and member.reconciler.leases.awaits_upgrade:
-            raise NodeError(f"the job was not submitted: {member.upgrade_advice}", code="MX2030")
+            raise outdated_peers_error(member.reconciler.membership.ring)
         if may_be_stored and not member.reconciler.has_name_conflict and await self._has_joined():
             raise cluster_timeout_error("the job was not submitted")
         return await super().take(submission)

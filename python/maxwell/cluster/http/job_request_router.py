@@ -6,11 +6,10 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.row_versions import decode_bare_job
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
 from maxwell.daemon.http.validation import read_json_body
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.api import models as api
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
 
@@ -72,7 +72,7 @@ class JobLocator:
             )
         except MaxwellError:
             return row
-        found = msgspec.json.decode(response.body, type=JobRow)
+        found = decode_bare_job(response.body)
         return found if found.id == row.id and found.pid else row
 
     async def peer_process(self, name: str) -> api.Process | None:

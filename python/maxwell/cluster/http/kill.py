@@ -16,7 +16,6 @@ from starlette.responses import Response
 from maxwell.api import models as api
 from maxwell.cluster.core.job_status import killed_row, process_of
 from maxwell.cluster.core.lost_bills import with_lost_bill
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.rpc import messages
@@ -52,7 +51,7 @@ class JobKiller:
             raise _exited_error(row.name)
         if row.state == "running" and row.node == self._member.name:
             return await self.kill_local(row.name, reason)
-        if self._runs_on_peer(row) and not self._is_old(row.node):
+        if self._runs_on_peer(row):
             try:
                 return await self._forward(row, reason)
             except NodeError as error:
@@ -79,7 +78,7 @@ class JobKiller:
             stored = await self._store(name, job_id, reason, failure)
         except NodeError:
             if response is not None:
-                member.reconciler.amend(name, job_id, partial(self._with_kill, reason))
+                member.reconciler.amend(name, job_id, partial(_with_kill, reason))
             raise
         if response is not None:
             return response
@@ -91,27 +90,13 @@ class JobKiller:
         member = self._member
 
         def change(row: JobRow) -> JobRow:
-            row = self._with_kill(reason, row)
+            row = _with_kill(reason, row)
             is_up = row.node == member.name or member.reconciler.membership.ring.is_up(row.node)
             if row.state != "running":
                 return killed_row(row, member.clock)
             return row if is_up else killed_row(with_lost_bill(row), member.clock)
 
-        stored = await update_row(member, name, job_id, change, failure=failure)
-        if stored is not None and self._runs_on_peer(stored) and self._is_old(stored.node):
-            await self._forward(stored, reason)
-        return stored
-
-    def _with_kill(self, reason: str, row: JobRow) -> JobRow:
-        if row.state == "ended" or row.kill_reason is not None:
-            return row
-        # An older node drops `kill_reason`, but obeys `restart`.
-        has_old = any(map(self._is_old, self._member.reconciler.members))
-        return replace(row, kill_reason=reason, restart="never" if has_old else row.restart)
-
-    def _is_old(self, node: str) -> bool:
-        """Returns whether a node neither stores kills nor looks for them in rows."""
-        return self._member.reconciler.nodes[node].schema_max < PAYER_SCHEMA
+        return await update_row(member, name, job_id, change, failure=failure)
 
     def _runs_on_peer(self, row: JobRow) -> bool:
         is_up = self._member.reconciler.membership.ring.is_up(row.node)
@@ -129,6 +114,12 @@ class JobKiller:
 
     def _status(self, row: JobRow) -> Response:
         return json_response(process_of(row, self._member.clock))
+
+
+def _with_kill(reason: str, row: JobRow) -> JobRow:
+    if row.state == "ended" or row.kill_reason is not None:
+        return row
+    return replace(row, kill_reason=reason)
 
 
 def _exited_error(name: str) -> NodeError:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from nats.errors import Error as NatsError
 
+from maxwell.cluster.core.outdated_peers import upgrade_advice
 from maxwell.cluster.node_api_models import STATE_LABELS, Membership
 from maxwell.errors import MaxwellError
 from maxwell.util.prometheus import metric_lines
@@ -26,6 +27,7 @@ def membership_of(member: Member) -> Membership:
     reconciler = member.reconciler
     is_connected = hasattr(member, "client") and member.client.is_connected
     has_lease = reconciler.has_lease(member.now_ms())
+    advice = upgrade_advice(reconciler.membership.ring)
     state, reason = "joined", ""
     if reconciler.has_name_conflict:
         state = "refused"
@@ -33,7 +35,7 @@ def membership_of(member: Member) -> Membership:
         if member.is_awaiting_lease:
             reason = "is waiting for its earlier lease to expire"
     elif reconciler.leases.awaits_upgrade:
-        state, reason = "refused", f"cannot join the cluster: {member.upgrade_advice}"
+        state, reason = "refused", f"cannot join the cluster: {advice}"
     elif not is_connected:
         state, reason = "disconnected", "has no connection to NATS"
     elif not has_lease:
@@ -42,14 +44,16 @@ def membership_of(member: Member) -> Membership:
         reason += f" ({member.nats_warnings.outage})"
     if reason and not has_lease and reconciler.attempts:
         reason += "; its cluster jobs are paused"
-    advice = [member.upgrade_advice] if member.upgrade_advice and state != "refused" else []
+    warnings = list(member.nats_warnings.current)
+    if advice and state != "refused":
+        warnings.append(advice)
     return Membership(
         name=member.name,
         state=state,
         reason=reason and f"node {member.name} {reason}",
         is_connected=is_connected,
         has_lease=has_lease,
-        warnings=[*member.nats_warnings.current, *advice],
+        warnings=warnings,
         missing_nodes=sorted(
             name
             for name, row in reconciler.members.items()

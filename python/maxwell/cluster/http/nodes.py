@@ -9,7 +9,8 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.cluster.core.discounts import evacuation_price_ppm
-from maxwell.cluster.core.state_schema import DRAIN_DEADLINE_SCHEMA, LEASE_MS, MARGIN_MS
+from maxwell.cluster.core.outdated_peers import check_not_outdated, outdated_peers_error
+from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.membership import current_nodes, membership_of
 from maxwell.cluster.node_api_models import MEMBERSHIP, NODES, ClusterNode, Drain
@@ -96,13 +97,6 @@ class NodeHandlers:
         if request.path_params["name"] == self._member.name:
             return await self.drain_local(requested)
         name = self._target_node(request)
-        can_wait = self._member.reconciler.nodes[name].schema_max >= DRAIN_DEADLINE_SCHEMA
-        if requested.deadline is not None and not can_wait:
-            raise ConfigError(
-                f"node {name} was not drained: its release cannot wait for running jobs",
-                code="MX1009",
-                hint="let them end with `maxwell wait`, then drain it without --deadline",
-            )
         path = f"{NODES}/{name}/drain"
         response = await self._member.relay.request(name, "POST", path, encode(requested))
         return Response(response.body, media_type=JSON_TYPE)
@@ -119,8 +113,7 @@ class NodeHandlers:
     def _check_may_join(self) -> None:
         local_name = self._member.name
         if self._member.reconciler.leases.awaits_upgrade:
-            advice = self._member.upgrade_advice
-            raise NodeError(f"this node has not joined the cluster: {advice}", code="MX2030")
+            raise outdated_peers_error(self._member.reconciler.membership.ring)
         if self._member.is_awaiting_lease:
             raise NodeError(
                 f"this node has not joined the cluster: node {local_name} is waiting for its "
@@ -146,6 +139,7 @@ class NodeHandlers:
                 code="MX2002",
                 hint=choices_hint(name, sorted(self._member.reconciler.members)),
             )
+        check_not_outdated(self._member.reconciler.membership.ring, name)
         return name
 
     async def drain_local(self, requested: Drain) -> Response:

@@ -21,12 +21,12 @@ from urllib.parse import quote
 import msgspec
 from nats.errors import Error as NatsError
 from starlette.responses import Response
-from starlette.routing import Route, compile_path
+from starlette.routing import Route
 
 from maxwell.api.models import API
+from maxwell.cluster.core.outdated_peers import outdated_peers_error
 from maxwell.daemon.http.grant_auth import OPERATOR_FILES
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
-from maxwell.daemon.http.routes import ROUTES
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -45,7 +45,6 @@ _PART_BYTES: Final = 256 << 10
 """A body is encrypted in parts, because a task list can make it large."""
 _PATHS_WITH_ENV: Final = re.compile(rf"{API}/processes(/[^/]+/exec)?")
 _LISTINGS_WITH_ENV: Final = re.compile(rf"{API}/processes/[^/]+/exec")
-_UNKNOWN_ENDPOINT: Final = b'{"code":"MX1001"'
 _FRAME_HEADER: Final = struct.Struct(">BI")
 
 
@@ -201,6 +200,9 @@ class ProxyClient:
         self, node: str, envelope: _Envelope, send: Send, unreachable: NodeError
     ) -> MaxwellError | None:
         """Relays a peer's response. Returns an error, or raises it if the response has started."""
+        ring = self._member.reconciler.membership.ring
+        if node in ring.outdated:
+            return outdated_peers_error(ring)
         pipe, has_started = self._bodies[envelope.id], False
         head: Message | None = None
         chunks, is_encrypted = None, False
@@ -216,15 +218,8 @@ class ProxyClient:
                 elif kind == Frame.KEEP_ALIVE and pipe.is_closed and not pipe.is_complete:
                     break  # The transfer of the request body timed out.
                 has_body = kind in (Frame.DATA, Frame.END)
-                is_not_found = head is not None and head["status"] == HTTPStatus.NOT_FOUND
-                if is_not_found and data.startswith(_UNKNOWN_ENDPOINT) and _is_known(envelope):
-                    return NodeError(
-                        f"node {node} runs an older version that does not support "
-                        f"{envelope.method} {envelope.path}",
-                        hint="upgrade it",
-                    )
-                # Withhold these statuses, so that a failure can still be reported.
-                is_withheld = is_not_found or envelope.path.endswith("/wait")
+                # Withhold the status of a wait, so that a failure can still be reported.
+                is_withheld = envelope.path.endswith("/wait")
                 if head is not None and (has_body or not is_withheld):
                     await send(head)
                     head, has_started = None, True
@@ -232,13 +227,7 @@ class ProxyClient:
                     await send(_body_message(data, has_more=kind == Frame.DATA))
                 if kind == Frame.END:
                     return None
-        except MaxwellError as error:
-            if error.code == "MX1001":
-                return NodeError(
-                    f"node {node} runs an older version that does not accept forwarded requests",
-                    hint="upgrade it, or select it with --node or MAXWELL_NODE",
-                )
-        except (TimeoutError, NatsError):
+        except (MaxwellError, TimeoutError, NatsError):
             pass
         finally:
             if chunks is not None:
@@ -274,11 +263,6 @@ async def _convert(
         yield data
 
     return b"".join([part async for part in cipher(source())])
-
-
-def _is_known(envelope: _Envelope) -> bool:
-    """Returns whether this version has the requested endpoint."""
-    return any(compile_path(route.path)[0].match(envelope.path) for route in ROUTES)
 
 
 async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | None) -> None:

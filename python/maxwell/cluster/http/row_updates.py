@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.http.job_registration import WRITE_RETRY_S, cluster_timeout_error
 from maxwell.errors import NodeError
 
@@ -25,8 +26,8 @@ async def update_row(
     job has ended and its row is gone.
 
     Raises:
-        NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full. The message
-            ends with `failure`.
+        NodeError: MX2030 if the cluster is unreachable or the job's node is outdated, MX2034 if
+            JetStream is full. The message ends with `failure`.
     """
     reconciler = member.reconciler
     deadline_ms = member.now_ms() + STORE_TIMEOUT_S * 1_000
@@ -37,6 +38,8 @@ async def update_row(
                 return None
             if row.state == "ended":
                 return row
+            if row.state != "waiting":
+                check_not_outdated(reconciler.membership.ring, row.node)
             if member.now_ms() >= deadline_ms:
                 break
             if not reconciler.is_restoring(member.now_ms()):

@@ -13,15 +13,9 @@ from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
-from maxwell.cluster.core.row_versions import SUBMISSION_SCHEMA
-from maxwell.cluster.core.state_schema import ESCALATION_SCHEMA, PAYER_SCHEMA, JobRow, VmJob
+from maxwell.cluster.core.row_versions import required_schema
+from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
-from maxwell.cluster.http.daily_limits import (
-    check_can_limit,
-    forwarded_command_error,
-    portable_commands,
-    stays_home_text,
-)
 from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
@@ -52,7 +46,7 @@ from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
-from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, ListProcesses
+from maxwell.daemon.rpc.messages import ListProcesses
 from maxwell.errors import ConfigError, MaxwellError, VmError
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
@@ -213,12 +207,6 @@ class SubmissionRouter:
         if directory is None and not REQUEST_GRANT.get() and await self.lacks_directory(submission):
             directory = await self._kept_directory(submission)
             submission = await with_image_digest(submission)
-        if limit := await self._pinning_limit(submission):
-            if directory is not None:
-                raise forwarded_command_error(limit, self._member.name)
-            warning = stays_home_text(limit, self._member.name)
-            warning += ", and nothing is carried" if "command" in (submission.process or {}) else ""
-            return await self._submit_pinned(submission, warnings=(warning,))
         if is_plain_vm(submission) and not REQUEST_GRANT.get():
             job = await self._prepare_vm(submission)
             if isinstance(job, str):
@@ -229,12 +217,22 @@ class SubmissionRouter:
             row=await self._member.files.replicate(self._member.env.encrypt_row(job.row))
         )
         if job.parsed.processes[0].is_template:
+            self._check_peers_support(job.row)
             submission = replace(submission, carried=job.spec.carried)
             kept = _retry_submission(submission, job.parsed, job.row)
             if job.row.encrypted_env:  # It is replicated.
                 kept = self._member.env.encrypt_json(kept)
             return await self._submit_pinned(job.spec, batch_template=job.row, kept=kept)
         return await self._start(job, submission, directory)
+
+    def _check_peers_support(self, template: JobRow) -> None:
+        """Rejects a batch with an option that a peer lacks, because any peer may take it over."""
+        if required_schema(template) > self._member.reconciler.membership.ring.schema:
+            raise ConfigError(
+                f"batch {template.name!r} has an option that needs every node upgraded",
+                code="MX1009",
+                hint="`maxwell node ls` shows each node's version",
+            )
 
     def _one_node_note(self, submission: api.Submission) -> tuple[str, ...]:
         """Says that a pinned batch will not use the other nodes, and how it could."""
@@ -249,35 +247,6 @@ class SubmissionRouter:
             steps.append("add --carry --restart lost")
         advice = " and ".join(steps) or "set parallel, and use no reward or file that only it has"
         return (f"the batch runs only on node {member.name}; to use every node, {advice}",)
-
-    async def _pinning_limit(self, submission: api.Submission) -> str:
-        """Describes what pins a job that could move until every node is upgraded, if anything."""
-        process = submission.process or {}
-        could_move = "command" in process and (submission.carry or is_plain_vm(submission))
-        account = process.get("account", DEFAULT_ACCOUNT)
-        schema = self._member.reconciler.membership.ring.schema
-        if could_move and "escalate" in process and schema < ESCALATION_SCHEMA:
-            return "the batch has --escalate"
-        if schema >= PAYER_SCHEMA or not isinstance(account, str):
-            return ""
-        if could_move and await self._member.billing.has_daily_limit(account):
-            return f"account {account!r} has a daily limit"
-        uses = {
-            "has --total-spend-max": "total_spend_max" in process,
-            "has --failures-max": "failures_max" in process,
-            "has --tasks": submission.tasks is not None,
-            "is a retry": submission.is_retry,
-        }
-        found = (f"the batch {text}" for text, is_used in uses.items() if is_used)
-        return next(found, "") if could_move or is_portable(submission) else ""
-
-    async def _check_fleet_limits(self, submission: api.Submission) -> None:
-        """Rejects a fleet that sets a daily limit which an unfinished job could escape."""
-        member = self._member
-        if portable_commands(member, member.name):
-            for account in (await to_submit_request(submission, self._uploads)).accounts:
-                if account.daily_spend_max_microusd is not None:
-                    check_can_limit(member, member.name, account.name)
 
     async def _prepare_vm(self, submission: api.Submission) -> _PreparedJob | str:
         """Prepares a VM without `--carry` as a cluster job, or returns why it must be pinned."""
@@ -304,7 +273,7 @@ class SubmissionRouter:
             return "its directory has files that cannot be sent, such as symlinks that leave it"
         assert job.row.vm is not None
         providers = reconciler.metrics.providers
-        vm = replace(job.row.vm, is_implicit=True, providers=providers)
+        vm = replace(job.row.vm, is_implicit=True)
         job = job._replace(row=replace(job.row, vm=vm, providers=providers))
         return job if is_retry or reconciler.pick_node(job.row) else "no node can accept it now"
 
@@ -321,10 +290,6 @@ class SubmissionRouter:
         assert spec.process is not None
         _, below = split_workdir(spec.process, spec.tasks and spec.tasks.columns)
         is_judged = "judge" in spec.process
-        is_optional = spec.carried and not (below or is_judged or spec.is_retry)
-        if is_optional and self._member.reconciler.membership.ring.schema < SUBMISSION_SCHEMA:
-            # The client then omits it, as it does when an older node names the field.
-            raise ConfigError("the field `carried` needs every node upgraded", code="MX1009")
         if directory is not None:  # The paths exist only on the peer.
             spec.process = spec.process | {"folder": f"/{below}"}
             spec.process |= {"judge_folder": "/"} if is_judged else {}
@@ -362,13 +327,18 @@ class SubmissionRouter:
         if carried.path and (below or is_judged) and not spec.carried:
             spec.carried = CarriedPaths(root=carried.path)
         if vm is not None:
-            vm = replace(vm, excluded=carried.excluded, providers=providers)
+            vm = replace(vm, excluded=carried.excluded)
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
-        stored = replace(  # Older nodes reject these fields.
-            spec, id="", has_default_parallel=False, tasks=None, is_retry=False, withheld_env=[],
+        stored = replace(  # These fields describe the request or the batch, and not a job.
+            spec,
+            id="",
+            has_default_parallel=False,
+            tasks=None,
+            is_retry=False,
+            withheld_env=[],
             carry_node="",
-        )  # fmt: skip
+        )
         if home:
             stored.process = (spec.process or {}) | {"account": account}
         row = JobRow(
@@ -463,7 +433,6 @@ class SubmissionRouter:
             check_in_place(submission)
         process, pinned = submission.process, self._member.pinned
         if process is None:
-            await self._check_fleet_limits(submission)
             return await self._submit_local(submission)
         config = (await to_submit_request(submission, self._uploads)).processes[0]
         if config.index:

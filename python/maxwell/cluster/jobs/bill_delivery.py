@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import Bill, Settle
 from maxwell.errors import MaxwellError, NodeError
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
 
 SETTLE_PATH: Final = "/v1/cluster/settlements"
 TIMEOUT_S: Final = 5.0
-_OLD_COUNTERS: Final = 9
-"""The number of usage counters that nodes before `PAYER_SCHEMA` accept."""
 
 
 class BillSender:
@@ -52,8 +49,6 @@ class BillSender:
                 call_credits=usage.call_credits,
                 call_counts=usage.call_counts if usage.used.model_calls else (),
             )
-            if row.schema < PAYER_SCHEMA:  # This node has advanced the calls.
-                attempt = replace(attempt, used=attempt.used[:_OLD_COUNTERS], call_credits=0)
         try:
             await self._outbox.add(row.home, bills_of(row, attempt))
         except MaxwellError:

@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
-from maxwell.cluster.core.row_versions import with_required_schema
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, load_keys
 from maxwell.errors import ConfigError, NodeError
 
@@ -49,7 +48,6 @@ class EnvEncryption:
         work = msgspec.json.decode(row.work, type=Submission)
         if not (env := (work.process or {}).pop("env", None)):
             return row
-        row = with_required_schema(row, row.schema)  # It depends on the variables.
         encrypted = self._encrypt(msgspec.json.encode(env)).decode()
         return replace(row, work=msgspec.json.encode(work).decode(), encrypted_env=encrypted)
 

@@ -14,7 +14,6 @@ from maxwell.client.upload_selection import BLOCK_BYTES
 from maxwell.cluster.core.job_status import has_kept_result
 from maxwell.cluster.jobs.error_boundary import encodable, log, log_errors
 from maxwell.cluster.jobs.file_replicas import FileReplicas
-from maxwell.cluster.jobs.kept_results import RESULTS_SCHEMA
 from maxwell.cluster.jobs.peer_files import (
     FILES_PATH,
     IMAGES_PATH,
@@ -238,8 +237,7 @@ class JobFiles:
             digests = self._pinned[row.id][1]
             if row.state == "ended":
                 is_waiting = row.folder != row.sent and not self._is_up(row.directory_node)
-                is_covered = row.schema >= RESULTS_SCHEMA and has_kept_result(row)
-                digests = [row.folder] if is_waiting and not is_covered else []
+                digests = [row.folder] if is_waiting and not has_kept_result(row) else []
             due = [d for d in digests if d not in failed and not self.replicas.node_of(d)]
             if not (due and self.is_responsible(row)):
                 continue

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.jobs.member_interface import MemberContext
 
-RESULTS_SCHEMA: Final = 7
-"""The first schema whose nodes keep results."""
 STORE_FULL: Final = "its store of results is full"
 POLL_INTERVAL_S: Final = 1.0
 REPAIR_RETRY_MS: Final = 10_000
@@ -56,10 +54,11 @@ class KeptResults:
         """The IDs of the peers that were up when every result last had a second copy."""
 
     def peers(self) -> list[NodeRow]:
-        """Returns the other nodes that are up and keep results, in the ring's order."""
-        name, nodes = self._member.name, self._member.reconciler.nodes.values()
-        able = (n for n in nodes if n.is_up and n.schema_max >= RESULTS_SCHEMA and n.name != name)
-        return sorted(able, key=lambda node: (node.name < name, node.name))
+        """Returns the other nodes that are up, in the ring's order."""
+        name = self._member.name
+        members = self._member.reconciler.membership
+        peers = [members.nodes[peer] for peer in members.ring.up if peer != name]
+        return sorted(peers, key=lambda node: (node.name < name, node.name))
 
     def check_room(self) -> None:
         """Refuses new work with MX2022 if full stores leave no two nodes for its results."""

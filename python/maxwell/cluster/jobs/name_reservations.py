@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.actions import WriteJob
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA, JobRow
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.config.job_options import SCHEMA_MIN
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 
@@ -111,7 +112,7 @@ class PinnedProcesses:
 
     def _placeholder(self, name: str) -> JobRow:
         id_, home = secrets.token_hex(16), self._member.name
-        return JobRow(name=name, id=id_, home=home, work="", schema=QUEUE_SCHEMA, state="ended")
+        return JobRow(name=name, id=id_, home=home, work="", schema=SCHEMA_MIN, state="ended")
 
     async def claim(self, name: str) -> bool:
         """Tries to reserve a process name across the cluster, and returns whether it succeeded.

@@ -32,7 +32,7 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class ReplicationRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A request for a peer to change its copies. Older nodes read only `digests`."""
+    """A request for a peer to change its copies."""
 
     digests: list[str]
     """Files to download, and to retain for at least an hour."""

@@ -23,9 +23,7 @@ from maxwell.cluster.core.job_status import (
     with_missing_results,
     without_results,
 )
-from maxwell.cluster.core.state_schema import QUEUE_SCHEMA
 from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
-from maxwell.cluster.jobs.kept_results import RESULTS_SCHEMA
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
 from maxwell.cluster.jobs.workdir_transfer import (
     RETAIN_DAYS,
@@ -94,10 +92,9 @@ class ResultDelivery:
         member, directory = self._member, directory_name(row.name, row.fence)
         if not row.folder:
             return SavedResults(id=(await member.results.keep(row, process, ""))[0])
-        baseline = row.sent if row.schema >= QUEUE_SCHEMA else ""
         if not member.directories.may_be_damaged(directory):
             saved = await asyncio.to_thread(
-                member.directories.save, directory, baseline, requested_patterns(_process(row))
+                member.directories.save, directory, row.sent, requested_patterns(_process(row))
             )
         elif checkpoint is None:
             saved = await asyncio.to_thread(member.directories.set_aside, directory)
@@ -111,11 +108,11 @@ class ResultDelivery:
         else:
             result_id, holders = await member.results.keep(row, process, archive)
         copies, warnings = [member.name, *holders], list(saved.warnings)
-        if archive and result_id and row.schema >= RESULTS_SCHEMA:
+        if archive and result_id:
             if len(holders) == 1 < len(member.reconciler.members):
                 warnings.append("had the only copy of the results; it makes another once it can")
             await asyncio.to_thread(member.directories.delete_results, archive)
-        elif archive:  # A VM's next node or an older node needs it among its uploads.
+        elif archive:  # It is no kept result: it is incomplete, or its VM continues.
             warnings += await self._replicate(row, saved.digest)
             copies.append(member.files.replicas.node_of(saved.digest))
             for node in () if checkpoint is None else checkpoint.holders:

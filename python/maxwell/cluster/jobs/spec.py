@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
 
 DEFAULT_UMASK: Final = 0o022
-"""The umask of a carried command. Job rows omit this value, so older nodes can still run them."""
+"""The umask of a carried command. Job rows omit this value."""
 SPEC_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Each is stored with its job's result."""
 _PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")

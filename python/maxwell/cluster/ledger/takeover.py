@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.health import HANDOVER_MS
-from maxwell.cluster.core.state_schema import PAYER_SCHEMA, QUEUE_SCHEMA
 from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
@@ -97,24 +96,18 @@ class Takeover:
     def _can_yield(self) -> bool:
         """Whether this node has a problem, and a peer would take its ledgers."""
         reconciler = self._reconciler
-        return bool(reconciler.metrics.problem and self._healthy_adopter_of(reconciler.name))
-
-    def _healthy_adopter_of(self, home: str) -> str:
-        """Returns an empty string until every member knows that a node that is up can yield."""
-        if any(node.schema_max < PAYER_SCHEMA for node in self._reconciler.members.values()):
-            return ""
-        return self._reconciler.healthy_successor_of(home)
+        return bool(reconciler.metrics.problem and reconciler.healthy_successor_of(reconciler.name))
 
     def _adopter_of(self, home: str) -> str:
-        return self._healthy_adopter_of(home) or self._reconciler.successor_of(home)
+        return self._reconciler.healthy_successor_of(home) or self._reconciler.successor_of(home)
 
     def _is_back(self, home: str) -> bool:
         """Returns whether a home's state directory is in the cluster, under any name, and fit."""
         nodes = self._reconciler.nodes
         return home in nodes and any(
-            node.is_up and node.id == nodes[home].id and node.schema_max >= QUEUE_SCHEMA
+            node.is_up and node.id == nodes[home].id and not node.is_outdated
             for node in nodes.values()
-            if not (node.problem and self._healthy_adopter_of(node.name))
+            if not (node.problem and self._reconciler.healthy_successor_of(node.name))
         )
 
     def _is_vacant(self, head: Head, *, grace_s: float) -> bool:

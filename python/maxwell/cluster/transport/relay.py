@@ -15,11 +15,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from nats.errors import Error as NatsError
 
-from maxwell.api.models import Error
 from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.cluster.transport.pacing import CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, next_chunk_bytes
-from maxwell.cluster.transport.payload_limit import LIMIT_HINT, data_bytes_max
+from maxwell.cluster.transport.payload_limit import data_bytes_max
 from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import ConfigError, NodeError
 
@@ -47,9 +46,9 @@ STALL_MAX_S: Final = 86_400.0
 _STALLED: Final = b"stalled"
 _PING_SUFFIX: Final = ".ping"
 _PARTS_PATH: Final = "/v1/cluster/request-parts"
-"""Takes a part of an encoded request by POST, and the last one by PUT. Older nodes answer 404."""
+"""Takes a part of an encoded request by POST, and the last one by PUT."""
 _BROKEN: Final = {"Maxwell-Broken": "1"}
-"""The headers of the empty last chunk if the response is incomplete. Older nodes ignore them."""
+"""The headers of the empty last chunk if the response is incomplete."""
 _NOTIFICATION: Final = b"\xc1"
 """The first byte of a notification, which MessagePack never uses."""
 
@@ -64,9 +63,9 @@ class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
     inbox: str = ""
     """The subject for streamed chunks. If empty, the response is a single message."""
     answers_pings: bool = False
-    """Older nodes ignore this field."""
+    """Whether the reader tells the responder when it is stalled."""
     overflow_inbox: str = ""
-    """Without `inbox`, the subject for what exceeds a single message. Older nodes ignore it."""
+    """Without `inbox`, the subject for what exceeds a single message."""
 
 
 class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -258,19 +257,16 @@ class Relay:
 
     async def _send_parts(self, node: str, data: bytes, timeout_s: float) -> bytes:
         """Sends all but the last part of an encoded request, and returns the message for that."""
-        too_large = f"a request of {len(data):,} bytes is too large to forward to node {node}"
         if len(data) > REQUEST_BYTES_MAX:
-            raise ConfigError(too_large, code="MX1006", hint="shorten it, or send it to that node")
+            raise ConfigError(
+                f"a request of {len(data):,} bytes is too large to forward to node {node}",
+                code="MX1006",
+                hint="shorten it, or send it to that node",
+            )
         key, start = self._client.new_inbox(), 0
         while (end := start + data_bytes_max(self._client)) < len(data):
             part = _encode(RelayRequest("POST", _PARTS_PATH, f"{key} {start}", data[start:end]))
-            reply = await self._client.request(subject_of(node), part, timeout=timeout_s)
-            if _response_decoder.decode(reply.data).status != HTTPStatus.ACCEPTED:
-                raise ConfigError(
-                    f"{too_large} within the NATS server's `max_payload`",
-                    code="MX1006",
-                    hint=f"upgrade that node, or {LIMIT_HINT}",
-                )
+            await self._client.request(subject_of(node), part, timeout=timeout_s)
             start = end
         return _encode(RelayRequest("PUT", _PARTS_PATH, f"{key} {start}", data[start:]))
 
@@ -295,17 +291,6 @@ def _unresponsive_error(node: str) -> NodeError:
         code="MX2031",
         hint="check its status with `maxwell node ls`",
     )
-
-
-def _too_large(response: RelayResponse, size_bytes: int) -> RelayResponse:
-    """Returns the error for an older node, which needs this response in one message."""
-    error = Error(
-        code="MX1006",
-        message=f"the node handled the request, but its response of {size_bytes:,} bytes "
-        f"(status {response.status}) is too large for the NATS server's `max_payload`",
-        hint="send the request to the node that runs the job",
-    )
-    return RelayResponse(HTTPStatus.BAD_GATEWAY.value, response.kind, msgspec.json.encode(error))
 
 
 class _Responder:
@@ -352,14 +337,10 @@ class _Responder:
             size = data_bytes_max(self._client)
             if request.inbox:
                 size = min(size, self._head_bytes_max)
-            elif not self._inbox and len(self._content) > size:
-                await self._message.respond(_encode(_too_large(self._head, len(self._content))))
-                return
             head, content = self._head, bytes(self._content[:size])
             del self._content[:size]
             self._writable.set()
-            is_broken = self._is_broken and bool(self._inbox)
-            has_more = bool(self._content) or is_broken or not self._is_done
+            has_more = bool(self._content) or self._is_broken or not self._is_done
             head = RelayResponse(head.status, head.kind, content, has_more)
             await self._message.respond(_encode(head))
             if has_more:

@@ -41,11 +41,6 @@ if TYPE_CHECKING:
 
 _Row: TypeAlias = tuple[str, str, object] | None
 """The home, key and value of a replicated row; None for a row that is not replicated."""
-_NEWER_CAUSES: Final = ("provider_credit", "provider_key", "failures_max")
-"""Release 0.2 could not adopt a ledger with a cursor that has one of these.
-
-A portable batch can have one only once every node is upgraded.
-"""
 INCOME_INTERVAL_S: Final = 30.0
 """How long the default account's income may wait for another change to be replicated with."""
 _INCOME_KEY: Final = f"balances/{DEFAULT_ACCOUNT}"
@@ -226,10 +221,6 @@ class LedgerExporter:
 
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]
-        if cursor.cancellation and cursor.cancellation.cause in _NEWER_CAUSES:
-            template = self._batches.get(number)
-            if template is None or not template.cluster_job:
-                cursor = replace(cursor, cancellation=cursor.cancellation._replace(cause=None))
         return home, f"cursors/{key.partition('/')[2]}", cursor
 
     def _active(self, key: str, index: int) -> _Row:

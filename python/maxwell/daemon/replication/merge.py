@@ -87,7 +87,7 @@ def _merge_grants(merged: Replica, base: Replica, ours: Replica, theirs: Replica
     for name, row in (ours.grants | theirs.grants).items():
         if not _is_reservation(name, row, ours):
             if name in ours.grants or name not in base.grants:
-                floor = row.floor_credits  # Release 0.3.0 drops it.
+                floor = row.floor_credits  # A replica that release 0.3 stored has none.
                 if floor in (None, base.grants.get(name, row).floor_credits):
                     floor = ours.grants.get(name, row).floor_credits
                 merged.grants[name] = replace(row, floor_credits=floor)
@@ -166,6 +166,7 @@ def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica)
             if plus != minus:
                 row.add(a - b for a, b in zip(plus.counters, minus.counters, strict=True))
                 row.basic_income_credits += plus.basic_income_credits - minus.basic_income_credits
-        row.unconfirmed_microusd = max(0, row.unconfirmed_microusd)  # Release 0.2 drops it.
+        # A replica that release 0.2 stored lacks this counter, which looks like a decrease.
+        row.unconfirmed_microusd = max(0, row.unconfirmed_microusd)
         if key in ours.usage or any(row.counters) or row.basic_income_credits:
             merged.usage[key] = row

@@ -223,7 +223,7 @@ class LedgerService:
         if request.base is not None:
             base = decode_replica(request.base)
             if not any(row.unconfirmed_microusd for row in theirs.usage.values()):
-                base.in_flight = {}  # Release 0.2 adopts a ledger without charging them.
+                base.in_flight = {}  # A replica that release 0.2 stored has not charged them.
             base.charge_leases()
         merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
         # Their jobs' unspent balances cover the overdraft.

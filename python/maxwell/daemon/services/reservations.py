@@ -3,7 +3,6 @@
 A reservation is one grant that covers a range of attempts. Each attempt has a share of it,
 named `ID.k`. Settling a share deletes it, so that a repeated bill charges nothing, and the
 reservation is deleted with its last share. Reservations have no token and never expire.
-Older nodes treat a share's ID as opaque.
 """
 
 from __future__ import annotations
