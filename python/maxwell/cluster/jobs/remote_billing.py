@@ -4,6 +4,9 @@ Credits represent one node's energy and never leave that node. The executing nod
 any local process. The node that holds the account reserves the same amount beforehand, and deducts
 the actual cost exactly once when the attempt ends. Model calls use none of the executing node's
 energy, so the account pays for each of them directly; see `call_reports`.
+
+The credits that are set aside for one attempt are a share; see `daemon.services.reservations`. Rows
+and messages have the IDs of shares in fields that are named `grant` or `grants`.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -49,6 +52,13 @@ AMPLE_FUNDS: Final = 10
 """A job starting on its home node keeps its share if the balance is this many times its funds."""
 
 
+class _NextShare(NamedTuple):
+    """The share of a job's next attempt, and the home of the account that it came from."""
+
+    home: str
+    id: str
+
+
 class RemoteBilling:
     """Keeps credits reserved for the jobs of the accounts that this node holds, and pays for them.
 
@@ -61,8 +71,8 @@ class RemoteBilling:
         self._engine = engine
         self.shares: Final = ReservationClient(member, engine)
         self._sender = BillSender(member, engine)
-        self._next_grants: dict[str, tuple[str, str]] = {}
-        """The home and the share of each job's next attempt, by job ID.
+        self._next_shares: dict[str, _NextShare] = {}
+        """The share of each job's next attempt, by job ID.
 
         This copy is used if JetStream loses the one in the job's row.
         """
@@ -128,7 +138,7 @@ class RemoteBilling:
         )
 
     async def expects_credits(self, account: str) -> bool:
-        """Returns whether an account has income, or a home that may return with its share."""
+        """Returns whether an account has income, or a home that may return with more credits."""
         if split_account(account).home in self._member.reconciler.members:
             return True
         return any(item.share_ppm for item in await self._sources(account))
@@ -142,20 +152,20 @@ class RemoteBilling:
         return await self.shares.reserve(account, credits)
 
     async def extend(self, request: ExtendGrant) -> int:
-        """Extends a reservation, and returns its total credits, or 0 if it has ended."""
+        """Extends a share, and returns its total credits, or 0 if it has ended."""
         return sum((await self._engine.request(request, Shares)).credits.values())
 
-    async def release(self, grant: str) -> None:
-        """Refunds an unused reservation."""
-        await self.shares.release([grant])
+    async def release(self, share: str) -> None:
+        """Refunds an unused share."""
+        await self.shares.release([share])
 
-    def release_when(self, grant: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
-        """Refunds a reservation once no peer can spend it, unless a bill has settled it by then.
+    def release_when(self, share: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
+        """Refunds a share once no peer can spend it, unless a bill has settled it by then.
 
-        An unconfirmed write may still show the reservation to peers, and a bill for a refunded
-        reservation charges nothing.
+        An unconfirmed write may still show the share to peers, and a bill for a refunded
+        share charges nothing.
         """
-        self._held[grant] = is_unused
+        self._held[share] = is_unused
 
     async def pay(self, *bills: Bill, home: str = "") -> None:
         """Pays bills from the accounts of `home`, by default this node's. Idempotent.
@@ -172,7 +182,8 @@ class RemoteBilling:
 
     def _require_held(self, home: str) -> str:
         name = self._member.name
-        if not self._member.ledger.holds(home := home or name):
+        home = home or name
+        if not self._member.ledger.holds(home):
             raise NodeError(f"node {name} does not hold the accounts of {home}", code="MX2031")
         return home
 
@@ -192,7 +203,7 @@ class RemoteBilling:
         self._starting.add(row.id)
         try:
             if row.grants:
-                self._next_grants.setdefault(row.id, (row.home, row.grants[0]))
+                self._next_shares.setdefault(row.id, _NextShare(row.home, row.grants[0]))
                 self._due.add(row.id, row.name)
                 balance = await self.balance(row.account)
                 if balance < AMPLE_FUNDS * self.shares.starting_credits[row.account]:
@@ -216,7 +227,7 @@ class RemoteBilling:
         member.wake()
         if not await member.wait_until(is_removed, timeout_s=WRITE_TIMEOUT_S, job=row.name):
             raise NodeError(f"cluster request timed out: {row.name!r} has no funds", code="MX2030")
-        self._next_grants.pop(row.id, None)
+        self._next_shares.pop(row.id, None)
         await self.shares.release(row.grants)
 
     async def bill(self, row: JobRow, pid: int) -> None:
@@ -224,24 +235,32 @@ class RemoteBilling:
         for attempt in row.lives:
             if attempt.fence == row.fence:
                 await self._sender.send(row, attempt, pid)
-        if len(row.grants) == 1 and self._next_grants.get(row.id) == (row.home, row.grants[0]):
+        if len(row.grants) == 1 and self._remembers_share_of(row):
             # This node remembers the share, so the final write can already drop it.
-            self._member.reconciler.amend(row.name, row.id, _without_unused_grants)
+            self._member.reconciler.amend(row.name, row.id, _without_unused_shares)
 
     # The jobs of the accounts that this node holds.
+
+    def _next_share_id(self, row: JobRow) -> str:
+        """Returns the share that this node remembers for a job, or an empty string."""
+        share = self._next_shares.get(row.id)
+        return "" if share is None else share.id
+
+    def _remembers_share_of(self, row: JobRow) -> bool:
+        return self._next_shares.get(row.id) == _NextShare(row.home, row.grants[0])
 
     def _on_row(self, name: str) -> None:
         row = self._member.jobs.get(name)
         if row is None:
             return
-        has_refund = row.state == "ended" and (row.grants or row.id in self._next_grants)
+        has_refund = row.state == "ended" and (row.grants or row.id in self._next_shares)
         is_unfunded = row.state == "waiting" and not row.grants
         if (has_refund and not row.batch) or is_unfunded or any(one.used for one in row.lives):
             self._urgent.add(name)
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Retries unpaid bills and maintains reservations."""
+        """Retries unpaid bills and maintains shares."""
         loop = asyncio.get_running_loop()
         while True:
             poll_at_s = loop.time() + until_tick_s(POLL_INTERVAL_S)
@@ -257,14 +276,16 @@ class RemoteBilling:
 
     async def poll(self) -> None:
         """Runs one pass of the billing loop."""
-        homes, due = self.homes, self._due.take()
+        homes = self.homes
+        due = self._due.take()
         self.shares.keep_only(homes)
         now_ms = self._member.now_ms()
         self._short_until_ms = {a: ms for a, ms in self._short_until_ms.items() if ms > now_ms}
         # A new job replaces the row of a finished job with the same name.
-        gone = [job for job, row in due.items() if row is None and job in self._next_grants]
-        unused = [self._next_grants.pop(job) for job in gone]
-        await self._maintain_all(rows := [row for row in due.values() if row])
+        gone = [job for job, row in due.items() if row is None and job in self._next_shares]
+        unused = [self._next_shares.pop(job) for job in gone]
+        rows = [row for row in due.values() if row]
+        await self._maintain_all(rows)
         self._long_running.difference_update(due)
         self._long_running.update(row.id for row in rows if row.state == "running")
         for row in rows:
@@ -276,16 +297,16 @@ class RemoteBilling:
         await self._release_abandoned(unused)
         for home in filter(self.holds, homes):
             if self.shares.is_sweep_due(home):
-                pending = [*self._held, *(share for _, share in self._next_grants.values())]
+                pending = [*self._held, *(share.id for share in self._next_shares.values())]
                 await self.shares.sweep(home, pending)
 
-    async def _release_abandoned(self, unused: list[tuple[str, str]]) -> None:
-        """Refunds reservations that no job's row refers to. `unused` has homes and shares."""
-        await self.shares.release([share for home, share in unused if self.holds(home)])
-        for grant, is_unused in list(self._held.items()):
+    async def _release_abandoned(self, unused: list[_NextShare]) -> None:
+        """Refunds shares that no job's row refers to."""
+        await self.shares.release([share.id for share in unused if self.holds(share.home)])
+        for share, is_unused in list(self._held.items()):
             if await is_unused():
-                await self.release(grant)
-                del self._held[grant]
+                await self.release(share)
+                del self._held[share]
 
     async def _maintain_all(self, rows: Iterable[JobRow]) -> None:
         """Works on the rows concurrently, so that their requests share transactions."""
@@ -298,11 +319,13 @@ class RemoteBilling:
         if any(attempt.used or self._is_removed(attempt.node) for attempt in row.lives):
             return True
         if row.state == "ended":
-            return bool(row.grants) or row.id in self._next_grants
-        if row.grants:
-            is_known = self._next_grants.get(row.id) == (row.home, row.grants[0])
-            return self._is_stranded(row) or not (is_known or (row.batch and not row.fence))
-        return self._is_stranded(row) or self._must_reserve(row)
+            return bool(row.grants) or row.id in self._next_shares
+        if self._is_stranded(row):
+            return True
+        if not row.grants:
+            return self._must_reserve(row)
+        is_new_batch_job = bool(row.batch) and not row.fence
+        return not (is_new_batch_job or self._remembers_share_of(row))
 
     def _is_removed(self, name: str) -> bool:
         node = self._member.reconciler.nodes.get(name)
@@ -332,34 +355,36 @@ class RemoteBilling:
 
     async def refund(self, rows: list[JobRow]) -> None:
         """Refunds the unused shares of those jobs that have ended."""
-        rows, unused = [row for row in rows if row.state == "ended"], set[str]()
+        rows = [row for row in rows if row.state == "ended"]
+        unused: set[str] = set()
         for row in rows:
-            _, share = self._next_grants.get(row.id, ("", ""))
-            unused |= {share, *row.grants} - {"", *(attempt.grant for attempt in row.lives)}
+            used = {attempt.grant for attempt in row.lives}
+            unused |= {self._next_share_id(row), *row.grants} - used
+        unused.discard("")
         await self.shares.release(unused)
         for row in rows:
-            self._next_grants.pop(row.id, None)
+            self._next_shares.pop(row.id, None)
             if row.grants:
-                self._member.reconciler.amend(row.name, row.id, _without_unused_grants)
+                self._member.reconciler.amend(row.name, row.id, _without_unused_shares)
 
     async def _reserve_next(self, row: JobRow) -> None:
         """Keeps one share reserved for a job's next attempt, if it needs one."""
         reconciler = self._member.reconciler
-        _, share = self._next_grants.get(row.id, ("", ""))
+        share = self._next_share_id(row)
         used = {attempt.grant for attempt in row.lives}
         if row.grants:
             if share not in {"", *row.grants, *used}:
-                # An attempt that failed to start may have returned its reservation first.
+                # An attempt that failed to start may have returned its share first.
                 await self.release(share)
-            self._next_grants[row.id] = (row.home, row.grants[0])
+            self._next_shares[row.id] = _NextShare(row.home, row.grants[0])
         elif self._must_reserve(row):
             if not share or share in used or not await self.shares.is_open(share):
                 share = await self._reserve_or_end(row)
-                self._next_grants[row.id] = (row.home, share)
-            reconciler.amend(row.name, row.id, self._add_grant(share, row.fence))
+                self._next_shares[row.id] = _NextShare(row.home, share)
+            reconciler.amend(row.name, row.id, self._add_share(share, row.fence))
 
     def _must_reserve(self, row: JobRow) -> bool:
-        return self._needs_reservation(row) and not self._awaits_income(row)
+        return self._needs_share(row) and not self._awaits_income(row)
 
     def _awaits_income(self, row: JobRow) -> bool:
         """Returns whether a share can wait. A job needs one at once to leave its node."""
@@ -393,9 +418,9 @@ class RemoteBilling:
             for row in reconciler.unsettled.values()
         ):
             return True
-        # A new reservation is not in its job's row yet.
-        grants = (await self._engine.request(messages.ListGrants(), messages.GrantList)).grants
-        if any((one.holder, one.account) == (HOLDER, account) for one in grants):
+        # A new share is not in its job's row yet. The engine lists it among its grants.
+        listed = await self._engine.request(messages.ListGrants(), messages.GrantList)
+        if any((one.holder, one.account) == (HOLDER, account) for one in listed.grants):
             return True
         listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
         return any(
@@ -403,7 +428,7 @@ class RemoteBilling:
             for item in listing.accounts
         ) or await self.expects_credits(account)
 
-    def _add_grant(self, share: str, fence: int) -> Amendment:
+    def _add_share(self, share: str, fence: int) -> Amendment:
         def change(row: JobRow) -> JobRow:
             # An attempt after `fence` may have spent the share, or another holder refunded it.
             is_valid = row.fence == fence and row.state != "ended" and self.holds(row.home)
@@ -411,7 +436,7 @@ class RemoteBilling:
 
         return change
 
-    def _needs_reservation(self, row: JobRow) -> bool:
+    def _needs_share(self, row: JobRow) -> bool:
         """Returns whether a job may soon need credits on another node."""
         if row.state == "waiting":
             return True
@@ -431,7 +456,7 @@ class RemoteBilling:
         return node is not None and (node.state == "draining" or node.heat in TOO_HOT)
 
 
-def _without_unused_grants(row: JobRow) -> JobRow:
+def _without_unused_shares(row: JobRow) -> JobRow:
     return replace(row, grants=()) if row.state == "ended" else row
 
 
