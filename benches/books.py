@@ -66,8 +66,10 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     ledger.mint(leases * FUNDS, line="opening")
     ledger.open_account("default")
     ledger.fund_account("default", leases * FUNDS)
+    earnings = SimpleNamespace(results=0)
+    bill = SimpleNamespace(gpu_owed_uj=0)
     entries = {
-        pid: SimpleNamespace(number=pid, slot_index=pid, results=0, gpu=None, gpu_owed_uj=0)
+        pid: SimpleNamespace(number=pid, slot_index=pid, earnings=earnings, gpu=None, bill=bill)
         for pid in range(leases)
     }
     slots = {pid: SimpleNamespace(**dict.fromkeys(FIELDS, 0)) for pid in entries}

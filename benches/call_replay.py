@@ -68,7 +68,7 @@ def batch_manager(crowd: Crowd, agents: list[Agent], store: Store) -> BatchManag
     def ignore(*_: object, **__: object) -> tuple[()]:
         return ()
 
-    def add(config: ProcessConfig, _: object) -> Stub:
+    def add(config: ProcessConfig, *_: object) -> Stub:
         agent = agents[config.index - 1]
         agent.batch, agent.on_end = config.batch, partial(manager.on_job_exit, config, None)
         crowd.start([agent])

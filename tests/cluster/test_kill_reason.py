@@ -8,7 +8,8 @@ import pytest
 from daemon.fake_engine import process
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.process_state import ProcessEntry
 
 ENGINE_REASONS = [
     "the node was shut down",

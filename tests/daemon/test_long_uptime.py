@@ -18,6 +18,7 @@ from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.state import BootRecord, PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.market.rewards import RewardBook
 from maxwell.records.node_clock import NodeClock
@@ -48,7 +49,7 @@ class LongNode(SimulatedNode):
     def end(self, pid: int, outcome: str = "finished") -> None:
         entry = self.entries[pid]
         super().end(pid, outcome)
-        self.usage.record_exit(pid, entry.record())
+        self.usage.record_exit(pid, process_record(entry))
         self.persistent.delete_process(entry)
 
     def commit(self) -> None:

@@ -12,7 +12,9 @@ from maxwell.daemon.e2b import restarts as e2b_restarts
 from maxwell.daemon.replication import service
 from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
 from maxwell.daemon.services.sandboxes import Sandboxes
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.job import Job
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.vm_status import VmStatus
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.errors import NodeError
@@ -24,7 +26,8 @@ IDLE = ("/proc/self/exe", "idle")
 
 
 def kill(entry, status):
-    entry.kill_reason, entry.exit_status = status.reason, status
+    entry.job = replace(entry.job, kill_reason=status.reason)
+    entry.exit_status = status
 
 
 @pytest.fixture
@@ -73,8 +76,8 @@ def test_disk_is_kept_when_its_account_moves(engine, keeper):
 def at_limit(engine, keeper):
     """Yields the owners, and a sandbox that is pausing because its job has no energy left."""
     config = ProcessConfig(name="job", account="default", command=("a",), energy_max_uj=1)
-    job = ProcessEntry(2, config, NO_WORKLOAD)
-    job.prior, engine.processes.by_name = JobUsage(1), {"job": job}
+    job = ProcessEntry(2, config, NO_WORKLOAD, Job(prior=JobUsage(1)))
+    engine.processes.by_name = {"job": job}
     owners = Sandboxes(engine, Mock(), kill).owners
     owners.add(entry := used_sandbox(keeper, IDLE, owner="job", on_timeout="pause"))
     owners.poll()
@@ -88,7 +91,7 @@ def test_job_at_its_limit_cannot_resume_its_sandbox(engine, at_limit):
     owners.poll()
     with pytest.raises(NodeError, match="job is ending"):
         engine.pauses.before_resume(entry)
-    entry.owner.awaits_sandboxes = True
+    entry.owner.sandboxes.are_awaited = True
     owners.poll()
     assert entry.owner is None
     engine.pauses.before_resume(entry)
@@ -98,7 +101,7 @@ def test_failed_pause_does_not_leave_a_jobs_sandbox_running(engine, at_limit):
     _, entry, on_paused = at_limit
     on_paused(NodeError("the disk is full"))
     engine.placement.kill.assert_called_once()
-    assert (entry.is_paused_by_user, entry.kill_reason) == (True, None)
+    assert (entry.job.is_paused_by_user, entry.job.kill_reason) == (True, None)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +119,7 @@ def test_advice_for_lack_of_funds_fits_the_payer(engine, keeper, account, advice
     engine.clock.source.wall_s.return_value = 0
     keeper._handle_failure(entry)
     entry.vm.disk.release()
-    assert advice in entry.stop_reason
+    assert advice in entry.job.stop_reason
 
 
 @pytest.mark.parametrize("owner", ["", "job"])

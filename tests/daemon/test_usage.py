@@ -20,6 +20,7 @@ from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage import usage
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.records.node_clock import NodeClock
 from support.clock import FakeClock
@@ -80,7 +81,7 @@ class SimulatedNode:
         entry.slot.cpu_ns += 1_000 * uj
 
     def end(self, entry: ProcessEntry) -> None:
-        self.usage.record_exit(entry.number, entry.record())
+        self.usage.record_exit(entry.number, process_record(entry))
         self.living.remove(entry)
 
     def kill(self) -> None:
@@ -88,7 +89,7 @@ class SimulatedNode:
         self.store.close()
         leased = self.leased
         self.start()
-        self.usage.recover(entry.record() for entry in leased)
+        self.usage.recover(process_record(entry) for entry in leased)
         self.commit()
 
     def total(self, account: str) -> Used:
@@ -109,7 +110,7 @@ class SimulatedNode:
 
 def entry_usage(entry: ProcessEntry) -> Used:
     return Used(
-        energy_uj=entry.energy_uj, paid_credits=entry.paid_credits, cpu_ns=entry.slot.cpu_ns
+        energy_uj=entry.energy_uj, paid_credits=entry.bill.paid_credits, cpu_ns=entry.slot.cpu_ns
     )
 
 

@@ -8,14 +8,17 @@ from msgspec.structs import replace
 from maxwell.config import ProcessConfig
 from maxwell.daemon.storage.checkpoints import remove_stale_checkpoints, total_record
 from maxwell.daemon.storage.state import ProcessRow
+from maxwell.engine.core.job import Continuation
 from maxwell.engine.core.prepared_workload import AdmittedVm
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
-from maxwell.engine.core.vm_status import Continuation
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.records.job_usage import JobUsage
 
 CONFIG = ProcessConfig(name="vm", account="a", funds_uj=100, command=("true",), vm=True)
-EMPTY = ProcessEntry(1, CONFIG, admitted_image("sha256:0", AdmittedVm("QEMU", True))).record()
+EMPTY = process_record(
+    ProcessEntry(1, CONFIG, admitted_image("sha256:0", AdmittedVm("QEMU", True)))
+)
 
 
 def test_bill_adds_up_the_boots_and_counts_each_charge_once():

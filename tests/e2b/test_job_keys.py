@@ -12,6 +12,7 @@ from maxwell.daemon.e2b.callers import Caller, Callers
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.job_variables import with_sandbox_access
 from maxwell.daemon.e2b.keys import JobKey, issue_job_key, issue_key, open_job_key, open_key
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.records.model_bill import ModelBill, total
@@ -59,10 +60,12 @@ def test_other_variables_are_kept(environ):
 def test_job_is_billed_only_while_it_has_the_sandbox():
     owner, sandbox = job(), job()
     for calls, change in ((1, owner.sandboxes.add), (3, owner.sandboxes.remove), (7, id)):
-        sandbox.models = (ModelBill(provider="p", model="m", calls=calls, energy_uj=10 * calls),)
+        sandbox.bill.models = (
+            ModelBill(provider="p", model="m", calls=calls, energy_uj=10 * calls),
+        )
         change(sandbox)
-    assert (total(owner.usage.models).calls, owner.usage.used_uj) == (2, 20)
-    assert (owner.record().used_uj, owner.record().models) == (20, ())
+    assert (total(owner.bill.usage.models).calls, owner.bill.usage.used_uj) == (2, 20)
+    assert (process_record(owner).used_uj, process_record(owner).models) == (20, ())
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from maxwell.config.schema import (
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.process_reports import process_record
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import HANG_S, await_true
 
@@ -73,7 +74,7 @@ class Harness:
 
     def wait(self, entry, *, added_credits=0):
         self.run_until(lambda: entry.exit_status)
-        record = entry.record()
+        record = process_record(entry)
         funded = entry.config.funds_uj + added_credits
         assert record.paid_credits + record.returned_credits == funded
         return record

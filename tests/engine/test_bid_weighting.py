@@ -49,8 +49,8 @@ def weighting(engine: AuctionEngine) -> bid_weighting.BidWeighting:
 
 
 def use(engine: AuctionEngine, entry: ProcessEntry, *, bits: int) -> None:
-    entry.inference_uj += 100_000_000
-    entry.bits_q32 += bits << 32
+    entry.inference.run_uj += 100_000_000
+    entry.earnings.bits_q32 += bits << 32
     weighting(engine).on_settlement({})
 
 
@@ -91,9 +91,9 @@ def test_history_of_idle_accounts_is_bounded(
 
 def call(engine: AuctionEngine, entry: ProcessEntry, *, bits: int = 0) -> None:
     """Settles a model call of 1 kJ, after which the process prints noise."""
-    calls = sum(model.calls for model in entry.models) + 1
-    entry.models = (ModelBill(provider="", model="", calls=calls, energy_uj=calls * 10**9),)
-    entry.bits_q32 += bits << 32
+    calls = sum(model.calls for model in entry.bill.models) + 1
+    entry.bill.models = (ModelBill(provider="", model="", calls=calls, energy_uj=calls * 10**9),)
+    entry.earnings.bits_q32 += bits << 32
     entry.placed = True
     weighting(engine).on_event(entry, Output(entry.pid, 1, random.Random(calls).randbytes(4_096)))
     weighting(engine).on_settlement({})
@@ -115,7 +115,7 @@ def test_agents_rank_by_verified_bits_between_results(
         for name, entries in agents.items():
             for entry in entries:
                 call(engine, entry, bits=0 if step % 40 else bits[name])
-        best, good, hopeless, noisy = (entries[0].quality_ppm for entries in agents.values())
+        best, good, hopeless, noisy = (entries[0].bid.quality_ppm for entries in agents.values())
         assert hopeless >= noisy
         if step < 40:
             assert best == good == QUALITY_NEW_PPM
@@ -128,7 +128,7 @@ def test_last_result_of_a_job_reaches_its_idle_peers(engine: AuctionEngine) -> N
     done, waiting = add(engine, "done", "lab"), add(engine, "waiting", "lab")
     call(engine, done)
     engine.processes.rest(waiting)
-    done.bits_q32 += 1 << 32
+    done.earnings.bits_q32 += 1 << 32
     reap(engine, done)
     weighting(engine).on_settlement({})
-    assert waiting.quality_ppm > 0.99 * PPM
+    assert waiting.bid.quality_ppm > 0.99 * PPM

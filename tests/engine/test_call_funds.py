@@ -115,7 +115,7 @@ def test_no_schedule_exceeds_the_energy_limit_or_loses_credits(seed):
     job.ledger.close(1, job.slot)
     statement = job.ledger.statement(1)
     assert invoice > 0
-    assert statement.requests == job.entry.request_credits == (invoice if is_paid else 0)
+    assert statement.requests == job.entry.bill.request_credits == (invoice if is_paid else 0)
     assert (
         statement.leased + statement.rewards
         == statement.burned + statement.requests + statement.returned

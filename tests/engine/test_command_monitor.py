@@ -4,7 +4,7 @@ from signal import SIGCONT, SIGKILL, SIGTERM
 
 import pytest
 
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.executor.handle import SupervisorChannel

@@ -15,6 +15,7 @@ import pytest
 import maxwell.engine
 from engine.driver_harness import Harness
 from maxwell.engine.core.driver import CAPABILITIES
+from maxwell.engine.core.process_reports import process_record, process_view
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.errors import MaxwellError
 from support.exit_causes import KILLED
@@ -104,7 +105,7 @@ def test_bid_that_changes_during_the_start_takes_effect(node):
     entry.rebid(bid_ppm=3_000_000, urgency_millis=None)
     node.engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": 3_000_000})
     node.run_until(lambda: entry.slot and entry.slot.pid == entry.pid)
-    node.run_until(lambda: entry.view().state not in {"pending", "broke"})
+    node.run_until(lambda: process_view(entry).state not in {"pending", "broke"})
     for _ in range(2):
         node.driver.stop(entry, KILLED)
     node.wait(entry)
@@ -122,13 +123,14 @@ def test_stop_and_destroy_after_exit_change_nothing(node):
     node.driver.destroy(entry)
     node.driver.stop(entry, KILLED)
     assert node.wait(node.start("hello")).outcome == "finished"
-    assert entry.record() == record
+    assert process_record(entry) == record
     node.run_until(lambda: len(os.listdir("/proc/self/fd")) <= descriptors)
 
 
 def test_only_movable_workloads_can_migrate_after_placement(node):
     entry = node.start("hello")
-    assert entry.started != node.driver.capabilities.movable
+    has_started = entry in node.engine.processes.drain_started()
+    assert has_started != node.driver.capabilities.movable
     node.wait(entry)
 
 
@@ -201,6 +203,6 @@ def test_engine_checks_capabilities_and_not_workload_types():
         "auction_engine.py:_open_command_drivers",
         "direct_engine.py:__init__",
         "core/driver.py:driver_name",
-        "core/process_state.py:_vm_record",
+        "core/process_reports.py:_vm_record",
         "engine.py:log_admitted",
     }

@@ -97,7 +97,7 @@ def test_exited_processes_leave_no_state(harness: EngineHarness) -> None:
     engine.placement.apply_kills()
     await_true("all have ended", lambda: harness.step() or not engine.processes.known)
     ledger = engine.economy.ledger
-    assert ledger.balance("a") == 10**9 - moved.paid_credits
+    assert ledger.balance("a") == 10**9 - moved.bill.paid_credits
     for pid in range(1, engine.processes.new_pid()):
         with pytest.raises(LedgerError, match="has no lease"):
             ledger.statement(pid)

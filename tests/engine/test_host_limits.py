@@ -11,6 +11,7 @@ from engine.driver_harness import Harness
 from executor.users import as_nobody
 from maxwell.config.schema import DirConfig
 from maxwell.engine.core import host_usage
+from maxwell.engine.core.process_reports import process_view
 from maxwell.engine.subsystems import host_limits
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.executor.handle import channel_pair
@@ -67,17 +68,17 @@ def test_refused_start_is_repeated_when_a_job_exits(node, refuse, monkeypatch):
     holder = start_holder(node)
     refuse()
     unwanted, refused = node.start("hello"), node.start("hello")
-    node.run_until(lambda: unwanted.shortage and refused.shortage)
+    node.run_until(lambda: unwanted.waits.shortage and refused.waits.shortage)
     late = node.start("hello")
     for entry in (unwanted, refused, late):
-        assert (entry.view().state, entry.paid_credits) == ("pending", 0)
-        assert "limit" in entry.view().reason
+        assert (process_view(entry).state, entry.bill.paid_credits) == ("pending", 0)
+        assert "limit" in process_view(entry).reason
     kill(node, unwanted)
     assert unwanted.exit_status == KILLED
     monkeypatch.undo()
     kill(node, holder)
     assert node.wait(refused).exit_code == node.wait(late).exit_code == 0
-    assert refused.launched_ns <= late.launched_ns
+    assert refused.launch.launched_ns <= late.launch.launched_ns
 
 
 def test_refused_start_fails_if_no_job_could_free_the_resource(node, refuse):
@@ -96,7 +97,7 @@ def test_repeated_start_keeps_the_input_that_was_already_sent(node, refuse, monk
     node.engine.inputs.open(entry)
     node.engine.inputs.write(entry, b"early", is_last=True, request_number=1)
     node.engine.placement.place(entry)
-    node.run_until(lambda: entry.shortage)
+    node.run_until(lambda: entry.waits.shortage)
     monkeypatch.undo()
     node.wait(entry)
     node.engine.forget(entry)
@@ -106,7 +107,7 @@ def test_repeated_start_keeps_the_input_that_was_already_sent(node, refuse, monk
 def test_jobs_wait_unfunded_at_a_cgroup_limit_but_not_during_a_shutdown(node, monkeypatch):
     monkeypatch.setattr(host_usage, "task_limits", lambda: [(90, 100)])
     holder, entry = start_holder(node), node.start("hello")
-    assert "pids.max" in entry.shortage
+    assert "pids.max" in entry.waits.shortage
     node.engine.placement.is_draining = True
     kill(node, holder)
     assert not entry.placed
@@ -120,7 +121,7 @@ def test_only_modules_that_need_descriptors_wait_for_a_full_cell(node, monkeypat
     dirs = (DirConfig(host=node.base, guest="/d"),)
     holder, entry = node.start("spin", dirs=dirs), node.start("hello", dirs=dirs)
     assert node.wait(node.start("hello")).exit_code == 0
-    assert entry.shortage
+    assert entry.waits.shortage
     kill(node, holder)
     assert node.wait(entry).exit_code == 0
 

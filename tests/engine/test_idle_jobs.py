@@ -14,7 +14,9 @@ from engine.driver_harness import Harness
 from maxwell.engine import engine as engine_module
 from maxwell.engine.core import idle_jobs, job_funds, working_balance
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
-from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus, ProcessEntry
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_state import PAUSED_STATE, ProcessEntry
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.receipts import ReceiptSubsystem
@@ -144,15 +146,15 @@ def test_small_balance_pays_for_a_burst_that_ends_before_its_cell_notices(
     finally:
         os.kill(cell.pid, signal.SIGCONT)
     node.run_until(lambda: entry.exit_status)
-    assert entry.record().energy_uj > 10 * entry.funds.opening_credits
-    assert entry.record().uncollected_uj == 0
+    assert process_record(entry).energy_uj > 10 * entry.funds.opening_credits
+    assert process_record(entry).uncollected_uj == 0
 
 
 def test_status_and_final_bill_include_unsettled_rent(node: Node) -> None:
     entry, engine = node.script("echo ready; exec sleep 600"), node.engine
-    paid = entry.paid_credits
-    node.run_until(lambda: engine.refresh(entry).paid_credits > paid)
-    paid = entry.paid_credits
+    paid = entry.bill.paid_credits
+    node.run_until(lambda: engine.refresh(entry).bill.paid_credits > paid)
+    paid = entry.bill.paid_credits
     engine.placement.kill(entry.name, KILLED)
     assert node.wait(entry).paid_credits >= paid
 
@@ -196,7 +198,9 @@ def test_paused_job_resumes_once_its_account_can_pay(
     with monkeypatch.context() as patch:
         patch.setattr(TopUps, "refill", lambda *_: {})
         entry = node.start("spin", top_up=True, on_broke="pause", funds_uj=10**6)
-        node.run_until(lambda: entry.slot and entry.slot.state == PAUSED_STATE and entry.is_steady)
+        node.run_until(
+            lambda: entry.slot and entry.slot.state == PAUSED_STATE and entry.trend.is_steady
+        )
     node.engine.end_epoch()
     assert entry.funds.refilled_credits > 0
 

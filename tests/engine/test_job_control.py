@@ -27,7 +27,7 @@ def test_starting_command_stops_and_resumes_with_its_engine(tmp_path, stage):
         node = Harness(stack, tmp_path, "process")
         engine, entry = node.engine, node.start("spin", command=TICKER)
         stack.callback(engine.stop, KILLED)
-        node.run_until(lambda: entry.launched_ns is not None)
+        node.run_until(lambda: entry.launch.launched_ns is not None)
         await_true("the command runs", ticks.exists)
         if stage != "running":
             await_true("it has started", lambda: node.driver.poll() or entry.is_scheduled)

@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from engine.driver_harness import Harness
 from maxwell.engine.core import job_funds
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.process_reports import process_record, process_view
+from maxwell.engine.core.restart_policy import policy_restarts
 from maxwell.engine.drivers.vm import driver as vm_driver
 from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
@@ -92,7 +94,7 @@ def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path, monkeypatch
 def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     entry = start_suspended(node, tmp_path)
     checkpoint = entry.vm.checkpoint
-    node.run_until(lambda: entry.slot.memory_bytes < 8 << 20 and entry.view().paused)
+    node.run_until(lambda: entry.slot.memory_bytes < 8 << 20 and process_view(entry).paused)
     count = len(numbers(node, entry))
     fund(node, entry, J // 10)
     run_for(node, PAUSE_DELAY_NS)
@@ -139,7 +141,7 @@ def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path,
     monkeypatch.setattr(node.driver, "_checkpoints", lambda: tmp_path / "file/checkpoints")
     (tmp_path / "file").touch()
     entry = start(node, COUNT, tmp_path, **PAUSES_SOON)
-    node.run_until(lambda: entry.warnings and entry.view().paused)
+    node.run_until(lambda: entry.warnings and process_view(entry).paused)
     assert "paused in memory" in entry.warnings[0]
     assert (entry.vm.state, entry.vm.checkpoint) == ("running", None)
     count = len(numbers(node, entry))
@@ -159,7 +161,7 @@ def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, ob
         entry.rebid(bid_ppm=1, urgency_millis=None)
         node.engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": 1})
     elif obstacle == "heat":
-        entry.thermal_quota_ppm = 250_000
+        entry.bid.thermal_quota_ppm = 250_000
         node.engine.broadcast({"op": "thermal_price", "ppm": 4_000_000})
     else:
         node.engine.economy.common_account = "a"
@@ -293,7 +295,7 @@ def test_overrun_is_limited_and_the_rest_is_recoverable(node, tmp_path, monkeypa
     monkeypatch.setattr(overrun, "OVERRUN_CPU_S_MAX", 0)
     entry = start_and_ruin(node, tmp_path, 3_000, restart="lost")
     record = node.wait(entry)
-    assert (record.cause, entry.policy_restarts) == ("results_missing", False)
+    assert (record.cause, policy_restarts(entry)) == ("results_missing", False)
     assert "overrun limit" in record.reason
     (disk,) = (disk for disk in kept_disks() if disk.path.name in record.reason)
     assert not recover(disk.path).failure
@@ -303,7 +305,7 @@ def test_overrun_is_limited_and_the_rest_is_recoverable(node, tmp_path, monkeypa
 
 @pytest.mark.slow
 def test_tenant_pays_for_the_copy_from_its_account(node, tmp_path):
-    record = start_and_ruin(node, tmp_path, 1_000, is_tenant=True).record()
+    record = process_record(start_and_ruin(node, tmp_path, 1_000, is_tenant=True))
     assert (record.outcome, len(os.listdir(tmp_path))) == ("bankrupt", 1_000)
     assert record.paid_credits - 1_000 * J > record.uncollected_uj
 

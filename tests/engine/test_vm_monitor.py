@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.drivers.vm.state_machine import (
     COPY_NS_MAX,

@@ -6,7 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.config import ProcessConfig
-from maxwell.engine.core.process_state import NODE_CRASH, ExitStatus, ProcessEntry
+from maxwell.engine.core.exit_status import NODE_CRASH, ExitStatus
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.observe.exit_explanation import explain_record
 
@@ -15,7 +17,7 @@ def explain(status, *, vm, **usage):
     config = ProcessConfig(name="job", account="a", funds_uj=1, command=("true",), vm=vm)
     entry = ProcessEntry(1, config, SimpleNamespace(digest="", admission_credits=0))
     entry.exit_status = status
-    return explain_record(replace(entry.record(), **usage), ProcessHistory(name="job"))
+    return explain_record(replace(process_record(entry), **usage), ProcessHistory(name="job"))
 
 
 @pytest.mark.parametrize("vm", [False, True])

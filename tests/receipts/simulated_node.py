@@ -18,7 +18,9 @@ from maxwell._native import Slot
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.market.ledger import Ledger
@@ -165,10 +167,10 @@ class SimulatedNode:
     def end(self, pid: int, outcome: str = "finished") -> None:
         entry, slot = self.entries.pop(pid), self.slots.pop(pid)
         entry.update_meter(0, cast("Slot", slot))
-        entry.returned_credits = self.ledger.close(pid, slot)
+        entry.funds.returned_credits = self.ledger.close(pid, slot)
         self.records.end(0, entry, cast("Slot", slot), self.ledger, self.reading, outcome)
         entry.exit_status = ExitStatus(outcome, "exited", "so it was")  # type: ignore[arg-type]
-        self.records.event("died", exit_event_fields(entry.record()))
+        self.records.event("died", exit_event_fields(process_record(entry)))
         self.ledger.forget(pid)
 
     @property

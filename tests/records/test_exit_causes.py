@@ -13,7 +13,7 @@ from daemon.fake_engine import process
 from maxwell.api.models import Process
 from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.daemon.storage.batch_state import BatchCursor
-from maxwell.engine.core.process_state import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
+from maxwell.engine.core.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
 from maxwell.executor.exit_status import classify_exit
 from maxwell.observe.report import Report
 from maxwell.records.exit_causes import Cause

@@ -171,7 +171,7 @@ async def test_calls_between_commits_are_recovered_once(
     job = await world.submit(node, "j", script, **LIMITED)
     await world.until(lambda: granted(job), interval_s=0.001)
     before, (entry,) = commits(node), node.daemon.engine.processes
-    await world.until(lambda: total(entry.worst_case).calls == 26, interval_s=0.001)
+    await world.until(lambda: total(entry.bill.worst_case).calls == 26, interval_s=0.001)
     await asyncio.sleep(wait_s)
     assert commits(node) - before < 10
     persistent = node.daemon._stores.persistent
@@ -200,7 +200,7 @@ async def test_backup_has_exactly_the_calls_that_preceded_it(world, source):
     await asyncio.sleep(1.1)
     back_up(node.state, world.root / "earlier")
     (entry,) = node.daemon.engine.processes
-    await world.until(lambda: total(entry.worst_case).calls == 6, interval_s=0.001)
+    await world.until(lambda: total(entry.bill.worst_case).calls == 6, interval_s=0.001)
     assert node.daemon._stores.persistent.redo.read()
     back_up(node.state, world.root / "running")
     node.lose_power()  # Like a restore, this discards the meters of CPU time.

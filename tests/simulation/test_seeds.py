@@ -18,7 +18,7 @@ SOURCE = TESTS.parent / "python"
 CI_SEEDS = ("1-2", "3-8", "9-12", "13-17")
 PLANTED_FAULTS = {
     "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
-    "recovery": ("recovery.py", " prior=prior,", " prior=row.prior,"),
+    "recovery": ("recovery.py", "for_restart(prior,", "for_restart(row.prior,"),
     "term": ("holdings.py", "term=head.term + 1,", "term=head.term,"),
     "merge": ("merge.py", "=our + added", "=max(our, their)"),
     "total": ("batch_totals.py", "held = self._held_remotely[batch] + ", "held = "),

@@ -132,10 +132,10 @@ def _run(
     def begin(entry: ProcessEntry) -> None:
         if not settings.quiet:
             how = confined or "not confined"
-            _print_status(f"{entry.name}: metered by {entry.metered_by}, {how}")
-            if entry.gpus:
-                _print_status(f"{entry.name}: assigned {', '.join(entry.gpus)}")
-            for port, host_port in entry.ports.items():
+            _print_status(f"{entry.name}: metered by {entry.launch.metered_by}, {how}")
+            if entry.cards.uuids:
+                _print_status(f"{entry.name}: assigned {', '.join(entry.cards.uuids)}")
+            for port, host_port in entry.endpoints.ports.items():
                 from maxwell.executor.job_listeners import published_text
 
                 _print_status(published_text(entry.name, port, host_port))

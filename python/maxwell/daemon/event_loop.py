@@ -11,7 +11,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.engine.core.process_state import NODE_SHUTDOWN
+from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
 from maxwell.errors import InternalError, NodeError

@@ -143,7 +143,7 @@ class DirectEngine(Engine):
         fields: Message = {}
         self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
-        self.entry.supervisor_pid = parent_pid(self.main_pid)
+        self.entry.launch.supervisor_pid = parent_pid(self.main_pid)
 
     def _assign_gpus(self, stack: ExitStack, is_cancelled: Callable[[], bool]) -> GpuAssignment:
         from maxwell.engine.subsystems.gpu_assignment import GpuAssignment
@@ -196,7 +196,7 @@ class DirectEngine(Engine):
             account=entry.config.account,
             cell=entry.cell,
             funds_credits=entry.funds.full_credits,
-            metered_by=entry.metered_by,
+            metered_by=entry.launch.metered_by,
         )
         if self._listeners is not None:
             self._listeners.announce(entry)

@@ -11,12 +11,17 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
 from maxwell.engine.core.driver import driver_name
-from maxwell.engine.core.process_state import MOVED, TREND_NS, ExitStatus, ProcessEntry
+from maxwell.engine.core.job import NEW_JOB, Job
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_state import MOVED, ProcessEntry
 from maxwell.engine.core.spending_limits import apply_limits
 from maxwell.engine.core.start_gate import StartGate
 from maxwell.engine.core.subsystem_interface import UsageStore
+from maxwell.engine.core.usage_trend import TREND_NS
 from maxwell.engine.core.verdicts import apply_judge
 from maxwell.engine.core.working_balance import WorkingBalance, working_balance
 from maxwell.errors import GuestError
@@ -33,6 +38,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.idle_jobs import IdleJobs
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -125,22 +131,29 @@ class Engine(ABC):
         return admitted
 
     def add(
-        self, process: ProcessConfig, admitted: PreparedWorkload, *, number: int = 0
+        self,
+        process: ProcessConfig,
+        admitted: PreparedWorkload,
+        job: Job = NEW_JOB,
+        *,
+        number: int = 0,
     ) -> ProcessEntry:
         """Registers a validated process. It is assigned to a worker at its start time.
 
-        `number` is that of a forgotten process that this one continues.
+        `job` is what the job's earlier processes have left, and `number` is that of a forgotten
+        process that this one continues.
 
         Raises:
             GuestError: MX1203 if its memory limit is below the module's initial memory.
         """
         check_memory(process, admitted)
-        entry = ProcessEntry(self.processes.new_pid(), process, admitted)
+        if not job.registered_s:
+            job = replace(job, registered_s=self.clock.source.wall_s())
+        entry = ProcessEntry(self.processes.new_pid(), process, admitted, job)
         entry.number = number or entry.pid
-        entry.extend_launch = self.extend_launch
+        entry.launch.extend_config = self.extend_launch
         entry.funds.working_balance = self._working_balance(process, admitted)
         self.driver_of(process).register(entry)
-        entry.registered_s = self.clock.source.wall_s()
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
             entry.warnings = [*self.driver_of(process).start_warnings(process), *admitted.warnings]
@@ -386,13 +399,13 @@ class Engine(ABC):
         status = apply_limits(self.economy.ledger, entry, status)
         status = self.driver_of(entry.config).final_status(entry, status)
         status = apply_judge(entry, status)
-        entry.returned_credits = self.close_lease(entry, status.outcome, t_ns)
+        entry.funds.returned_credits = self.close_lease(entry, status.outcome, t_ns)
         self.driver_of(entry.config).destroy(entry)
         entry.exit_status = status
         entry.ended_ns = t_ns
         self.processes.end(entry)
         self.journal.end_output(t_ns, entry.name)
-        self.journal.event("died", t_ns, **exit_event_fields(entry.record()))
+        self.journal.event("died", t_ns, **exit_event_fields(process_record(entry)))
 
     def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
         """Records a process's final charges and returns the credits refunded to its account."""

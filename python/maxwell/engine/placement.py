@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, cast
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
 from maxwell.engine.core.credit_waits import start_wait
+from maxwell.engine.core.exit_status import CELLS_LOST, ExitStatus
 from maxwell.engine.core.pending_jobs import PendingJobs
-from maxwell.engine.core.process_state import CELLS_LOST, MOVED, ExitStatus
+from maxwell.engine.core.process_state import MOVED
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
@@ -118,7 +119,7 @@ class Placement(Subsystem):
             return self._gpus is None or self._gpus.acquire(entry)
         except ConfigError as error:
             # A lost cluster job can restart on another node.
-            outcome = "lost" if entry.epoch else "trapped"
+            outcome = "lost" if entry.job.epoch else "trapped"
             status = ExitStatus(outcome, "start_failed", f"could not start: {error.message}")
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return False
@@ -132,7 +133,7 @@ class Placement(Subsystem):
         """Warns once about each limit that processes wait for."""
         for queue in self._waiting.values():
             if queue:
-                shortage = next(iter(queue.values())).shortage
+                shortage = next(iter(queue.values())).waits.shortage
                 if shortage not in self._reported_shortages:
                     self._reported_shortages.add(shortage)
                     self._engine.warn(f"jobs had to wait for others to exit, because of {shortage}")
@@ -143,19 +144,20 @@ class Placement(Subsystem):
             return cells
         queue = self._waiting[entry.capabilities.tasks > 0]
         first = next(iter(queue.values()), entry)
-        shortage = self._limits.shortage(entry) if first is entry else first.shortage
+        shortage = self._limits.shortage(entry) if first is entry else first.waits.shortage
         if not shortage:
             shortages = [self._limits.cell_shortage(entry, cell) for cell in cells]
             cells = [cell for cell, text in zip(cells, shortages, strict=True) if not text]
             shortage = "" if cells else max(shortages)
         if shortage:
-            entry.shortage, queue[entry.number] = shortage, entry
+            entry.waits.shortage = shortage
+            queue[entry.number] = entry
             return []
         self._stop_waiting(entry)
         return cells
 
     def _stop_waiting(self, entry: ProcessEntry) -> None:
-        entry.shortage = ""
+        entry.waits.shortage = ""
         self._waiting[entry.capabilities.tasks > 0].pop(entry.number, None)
 
     def apply_kills(self) -> None:
@@ -179,19 +181,19 @@ class Placement(Subsystem):
         if not entry.capabilities.needs_cell:
             self._start_without_cell(entry)
             return
-        if entry.stop_reason or (
+        if entry.job.stop_reason or (
             entry.awaits_resume and not self._engine.driver_of(entry.config).has_checkpoint(entry)
         ):
             self._leave_queues(entry)
             return
-        entry.awaits_commit = self._engine.start_gate.is_blocked
-        if self._engine.stopping is not None or entry.awaits_commit:
+        entry.waits.for_commit = self._engine.start_gate.is_blocked
+        if self._engine.stopping is not None or entry.waits.for_commit:
             return
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
         if not cells:
             reason = "could not start: every worker process that could run it has failed"
-            status = ExitStatus("lost" if entry.epoch else "trapped", "start_failed", reason)
+            status = ExitStatus("lost" if entry.job.epoch else "trapped", "start_failed", reason)
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         if not (cells := [cell for cell in cells if cell.is_open]):
@@ -208,7 +210,7 @@ class Placement(Subsystem):
         if is_short and self._waits_for_funds(entry):
             self._wait_for_credits(entry)
             return
-        entry.credit_wait = ""
+        entry.waits.for_credits = ""
         if not (self._has_gpus(entry) and (cells := self._cells_with_room(entry, cells))):
             return
         if is_short and self._accepts_less(entry):
@@ -227,7 +229,7 @@ class Placement(Subsystem):
             self._leave_queues(entry)
             limit_uj, needed_uj = entry.config.energy_max_uj, entry.admitted.admission_credits
             entry.limit_reached = (
-                limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
+                limit_uj is not None and entry.job.prior.used_uj + needed_uj > limit_uj
             )
             status = ExitStatus("bankrupt", "start_failed", f"could not start: {error}")
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
@@ -270,13 +272,13 @@ class Placement(Subsystem):
         is_granted = account in economy.payers
         return (
             is_granted and entry.config.funding.may_start_short
-        ) or entry.continuation is not None
+        ) or entry.job.continuation is not None
 
     def _wait_for_credits(self, entry: ProcessEntry) -> None:
         self._leave_queues(entry)  # It must not hold up the jobs that can pay.
         economy = self._engine.economy
-        if economy.common_account and not entry.credit_wait:  # The advice is for a daemon.
-            entry.credit_wait = start_wait(economy, entry.config, entry.funds.start_credits)
+        if economy.common_account and not entry.waits.for_credits:  # The advice is for a daemon.
+            entry.waits.for_credits = start_wait(economy, entry.config, entry.funds.start_credits)
 
     def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
         status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
@@ -310,7 +312,8 @@ class Placement(Subsystem):
         sizes = entry.funds.working_balance
         full_credits = config.funds_uj if sizes is None else sizes.full_credits
         horizon = config.horizon_uj or self._horizon_uj or max(1, full_credits // HORIZON_DIVISOR)
-        entry.horizon_uj, entry.opening_bid_credits = horizon, full_credits
+        entry.bid.horizon_uj = horizon
+        entry.bid.opening_credits = full_credits
         # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
@@ -332,7 +335,8 @@ class Placement(Subsystem):
 
         def spawn(driver_fields: Message) -> None:
             purse = credits + entry.funds.take_withheld()
-            entry.is_scheduled, entry.shortage = True, ""
+            entry.is_scheduled = True
+            entry.waits.shortage = ""
             # The owner may have changed the bid while the driver was starting the process.
             bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
             message = {**common, **bid, **driver_fields, "credits": purse}
@@ -397,7 +401,7 @@ class Placement(Subsystem):
         cells, stopping = self._cells.open, self._engine.stopping
         if stopping is not None or not cells:
             entry.placed = False
-            entry.returned_credits = credits
+            entry.funds.returned_credits = credits
             self._engine.end(entry, (stopping or CELLS_LOST).before_start(), now_ns)
             return
         self._processes.move(entry)

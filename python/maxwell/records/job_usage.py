@@ -42,7 +42,7 @@ class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SandboxBill(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The usage of sandboxes while a process owned them. See `ProcessEntry` for the fields."""
+    """The usage of sandboxes while a process owned them. See `ProcessBill` for the fields."""
 
     local_uj: int = 0
     energy_uj: int = 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.wasm.calibration import lower_cached_idle
 from maxwell.engine.drivers.wasm.metering_overhead_estimate import Program, metering_overhead
 from maxwell.records.run_metrics import CellRecord, RunRecord
@@ -51,7 +52,7 @@ def _metering_overhead(entries: Iterable[ProcessEntry]) -> float:
     distinct: dict[str, ProcessEntry] = {}
     for entry in entries:
         digest = entry.admitted.digest
-        worked_ns[digest] = worked_ns.get(digest, 0) + entry.record().cpu_ns
+        worked_ns[digest] = worked_ns.get(digest, 0) + process_record(entry).cpu_ns
         distinct[digest] = entry
     return metering_overhead(
         Program(

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.engine.core.process_reports import process_record
 from maxwell.records.run_metrics import REPORT_SCHEMA, CellRecord, RunRecord
 from maxwell.version import __version__
 
@@ -34,7 +35,7 @@ def finish_run(
     split = energy.split(reading, engine.processes.processes_uj)
     credits = engine.economy.totals({})
     entries = engine.processes.by_name.values()
-    processes = tuple(entry.record() for entry in entries)
+    processes = tuple(process_record(entry) for entry in entries)
     gpu_interval_uj = sum(process.gpu.interval_uj for process in processes if process.gpu)
     reading = replace(reading, interval_uj=reading.interval_uj + gpu_interval_uj)
     uncollected = sum(process.uncollected_uj for process in processes)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from maxwell.engine.core.process_bid import ProcessBid
 from maxwell.engine.core.temp_dirs import WorkDir
 from maxwell.engine.subsystems.guest_api import server as server_module
 from maxwell.engine.subsystems.guest_api.bids import GuestBids
@@ -164,6 +165,7 @@ class Entry:
 
     def __init__(self, bid_ppm):
         self.config = SimpleNamespace(bid_ppm=bid_ppm, urgency_millis=500)
+        self.bid = ProcessBid(self.config)
 
 
 @pytest.mark.parametrize(

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 def with_sandbox_access(
-    url: str, token: ReloadingToken, job: ProcessEntry, config: ProcessConfig
+    url: str, token: ReloadingToken, entry: ProcessEntry, config: ProcessConfig
 ) -> ProcessConfig:
-    """Implements `ProcessEntry.extend_launch` for the endpoint at `url`."""
+    """Implements `Launch.extend_config` for the endpoint at `url`."""
     if config.sandbox or (config.is_tenant and not config.tenant_grant):
         return config
     given = dict(config.env + config.guest_env) if config.confine else command_environment(config)
@@ -35,7 +35,7 @@ def with_sandbox_access(
         return config
     is_trusted = not config.confine or grant is not None or bool(parent and parent.is_trusted)
     key = issue_job_key(
-        str(token), JobKey(job.name, job.registered_s, config.tenant_grant, is_trusted)
+        str(token), JobKey(entry.name, entry.job.registered_s, config.tenant_grant, is_trusted)
     )
     variables = {"E2B_API_KEY": key, "E2B_API_URL": url, "E2B_SANDBOX_URL": url}
     route = (url.partition("://")[2],) if config.confine else ()

@@ -234,7 +234,7 @@ class LedgerExporter:
     def _pinned(self, _number: int, row: ProcessRow) -> _Row:
         config = row.config
         entry = self._engine.processes.by_name.get(config.name)
-        if entry is None or entry.epoch or config.batch:
+        if entry is None or entry.job.epoch or config.batch:
             return None
         return self.home_of(config.account), f"pinned/{config.name}", _public(process_status(entry))
 

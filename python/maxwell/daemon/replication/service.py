@@ -15,7 +15,7 @@ from maxwell.daemon.replication.offline_shares import offline_shares, total_shar
 from maxwell.daemon.replication.replica import decode_replica, encode, local_name
 from maxwell.daemon.rpc import ledger_messages as rpc
 from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import NodeError
 from maxwell.records.exit_causes import Cancellation
 

@@ -44,7 +44,8 @@ from maxwell.daemon.storage.task_outcomes import (
     tests_its_node,
 )
 from maxwell.engine.core.credit_waits import start_wait
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.job import Job
 from maxwell.errors import ConfigError, NodeError
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
@@ -279,7 +280,11 @@ class BatchManager:
         entry = self._engine.processes.by_name.get(member_name(name, index))
         if entry is None or entry.exit_status is not None:
             return None
-        return entry if entry.awaits_resources or (entry.credit_wait and not entry.placed) else None
+        return (
+            entry
+            if entry.waits.for_resources or (entry.waits.for_credits and not entry.placed)
+            else None
+        )
 
     def check_is_process(self, name: str) -> None:
         """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""
@@ -654,7 +659,7 @@ class BatchManager:
         if batch.admitted is None or len(engine.processes.current) >= engine.processes.capacity:
             return False
         newest = self.waiting_job(batch.config.name)
-        if newest is not None and newest.awaits_resources:
+        if newest is not None and newest.waits.for_resources:
             return False
         name, active = batch.config.name, len(batch.cursor.active)
         # Asking first lets the window grow while the total holds the batch back.
@@ -685,8 +690,8 @@ class BatchManager:
         namesake = self.finished.get(config.name)
         if not (namesake and namesake.batch and namesake.batch.columns):
             self.forget(config.name)  # A task list's results are worth more than the job's name.
-        entry = engine.add(replace(config, start_after_ns=0), batch.admitted)
-        entry.folder = batch.template.folder
+        job = Job(folder=batch.template.folder)
+        entry = engine.add(replace(config, start_after_ns=0), batch.admitted, job)
         self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
         self._publish_job("submitted", entry)
         engine.placement.place(entry)

@@ -46,7 +46,7 @@ class ClusterAttempts:
 
     def statuses(self) -> list[api.Process]:
         active = self._engine.processes.current.values()
-        return [process_status(entry) for entry in active if entry.epoch]
+        return [process_status(entry) for entry in active if entry.job.epoch]
 
     def set_lease(self, lease: messages.Lease) -> None:
         self._engine.processes.lease(lease.epoch, lease.until_ms)
@@ -65,7 +65,7 @@ class ClusterAttempts:
         entry = self._queries.require_active(request.name)
         if entry.config.reserved_uj is None:
             return messages.ProcessList([])
-        entry.funds.may_reserve_more = request.may_grow
+        entry.job = replace(entry.job, may_reserve_more=request.may_grow)
         reserved_uj = max(entry.config.reserved_uj, request.credits)
         entry.config = replace(entry.config, reserved_uj=reserved_uj)
         status = replace(process_status(entry), paid_credits=_paid_credits(entry))
@@ -91,4 +91,4 @@ class ClusterAttempts:
 
 
 def _paid_credits(entry: ProcessEntry) -> int:
-    return entry.paid_credits + entry.sandboxes.bill().paid_credits
+    return entry.bill.paid_credits + entry.sandboxes.bill().paid_credits

@@ -191,9 +191,9 @@ class ClusterRewardService:
 
     def _credit(self, entry: ProcessEntry, sponsor: str, paid: rpc.Verdicts) -> None:
         self._ledger.reward(entry.pid, sponsor, paid.credits)
-        entry.earned_credits += paid.credits
-        entry.results += paid.results
-        entry.bits_q32 += paid.bits_q32
+        entry.earnings.credits += paid.credits
+        entry.earnings.results += paid.results
+        entry.earnings.bits_q32 += paid.bits_q32
         self._engine.wake(entry)  # Bits change the bid multiplier, even if they are unpaid.
         if paid.credits:
             self._engine.fund(entry, paid.credits)
@@ -209,8 +209,8 @@ class ClusterRewardService:
             self._exited.update(replace(exited, process=process))
 
     def _notify_if_closed(self, entry: ProcessEntry) -> None:
-        if entry.rewards_open and not self._engine.economy.accepts_reports(entry):
-            entry.rewards_open = False
+        if entry.earnings.rewards_open and not self._engine.economy.accepts_reports(entry):
+            entry.earnings.rewards_open = False
             self._engine.send(entry, {"op": "rewards", "pid": entry.pid, "open": False})
 
     def _running(self, pid: int) -> ProcessEntry | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.api.call_log import CallLogDecoder
 from maxwell.gateway.shared.conversation_state import ConversationState, SavedConversations
 from maxwell.records.call_list import ModelCall
@@ -19,7 +21,8 @@ def restore_totals(entry: ProcessEntry, logs: LogWriter) -> None:
     """Continues a new process's conversation limits. An unfinished call counts in full."""
     if entry.config.conversation_spend_max_microusd is None:
         return
-    saved = entry.conversations = SavedConversations()
+    saved = SavedConversations()
+    entry.job = replace(entry.job, conversations=saved)
     for call in _calls(entry, logs):
         if isinstance(call, ModelCall) and (name := call.conversation_name):
             state = saved.states.get(name) or ConversationState(call.conversation, name)
@@ -29,7 +32,7 @@ def restore_totals(entry: ProcessEntry, logs: LogWriter) -> None:
 
 
 def _calls(entry: ProcessEntry, logs: LogWriter) -> Iterator[object]:
-    for pid in (*entry.attempts.pids, entry.number):
+    for pid in (*entry.job.attempts.pids, entry.number):
         decoder = CallLogDecoder()
         for frames in logs.read(pid):
             yield from decoder.feed(frames)

@@ -26,7 +26,7 @@ from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.tenants import check_tenant_capacity, paused_bytes, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.grants.token import (
     PREFIX,

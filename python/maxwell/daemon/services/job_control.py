@@ -12,7 +12,7 @@ from maxwell.daemon.services.job_limits import allow
 from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import (
     ConfigError,
     InsufficientEnergy,
@@ -40,8 +40,8 @@ def kill_without_restart(
 ) -> None:
     """Kills a process, and records that its restart policy no longer applies."""
     # For its other reasons to stop an attempt, the cluster decides what follows.
-    if entry.exit_status is None and (status.cause == "kill_requested" or not entry.epoch):
-        entry.kill_reason = status.reason or ""
+    if entry.exit_status is None and (status.cause == "kill_requested" or not entry.job.epoch):
+        entry.job = replace(entry.job, kill_reason=status.reason or "")
         persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
     engine.placement.kill(entry.name, status)
     engine.placement.apply_kills()
@@ -140,7 +140,8 @@ class JobControl:
         entry = self._queries.require_active(operation.name)
         entry.rebid(bid_ppm=operation.bid_ppm, urgency_millis=operation.urgency_millis)
         if operation.reason:
-            entry.bid_reasons = (*entry.bid_reasons, operation.reason)[-BID_REASONS_MAX:]
+            reasons = (*entry.job.bid_reasons, operation.reason)
+            entry.job = replace(entry.job, bid_reasons=reasons[-BID_REASONS_MAX:])
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         config = entry.config
         self._engine.send(

@@ -131,4 +131,4 @@ class JobExits:
             self._vms.preserved.append(entry.config)
         else:
             self._sandboxes.add(new)
-            self._events.publish("paused" if new.is_paused_by_user else "restarted", new)
+            self._events.publish("paused" if new.job.is_paused_by_user else "restarted", new)

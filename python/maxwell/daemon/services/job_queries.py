@@ -116,15 +116,15 @@ class JobQueries:
         if entry is None and exited is not None:
             return explain_process(exited)
         entry = self.require_active(name)
-        return explain_process(entry, before=exited if entry.restarts else None)
+        return explain_process(entry, before=exited if entry.job.restarts else None)
 
     def exec_socket(self, name: str) -> messages.ExecSocket:
         """Returns the socket that serves `exec` and `cp` in a job, if it is ready."""
         entry = self.require_job(name)
-        is_ready = entry.is_scheduled and os.path.exists(entry.exec_socket)
+        is_ready = entry.is_scheduled and os.path.exists(entry.endpoints.exec_socket)
         return messages.ExecSocket(
             process_status(entry),
-            entry.exec_socket if is_ready else "",
+            entry.endpoints.exec_socket if is_ready else "",
             is_sandboxed=entry.capabilities.enterable and entry.config.confine,
             is_tenant=entry.config.is_tenant,
         )

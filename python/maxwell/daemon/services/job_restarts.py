@@ -1,4 +1,4 @@
-"""Applies the restart policy to a job whose process has exited."""
+"""Applies the restart policy to a job whose process has exited. `Job` says what it keeps."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.job_events import JobEvents
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.job import Job
     from maxwell.engine.core.process_state import ProcessEntry
 
 
@@ -42,16 +43,12 @@ class JobRestarts:
         if delay_ns is None:
             return False
         due_ns = self._engine.clock.elapsed_ns + delay_ns
-        restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
-        restarted.restarts = entry.restarts + 1
-        restarted.paused_by = entry.paused_by
-        restarted.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
-        restarted.folder, restarted.prior = entry.folder, entry.usage
-        restarted.conversations = entry.conversations
+        config = replace(entry.config, start_after_ns=due_ns)
+        job = replace(_next_attempt(entry), registered_s=self._engine.clock.source.wall_s())
+        restarted = self._engine.add(config, entry.admitted, job)
         self._tracker.record_attempt(restarted, delay_ns)
         self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
         self._persistent.delete_process(entry)
-        restarted.last_ports = entry.last_ports
         self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
         self._events.publish("restarted", restarted)
         return True
@@ -62,15 +59,21 @@ class JobRestarts:
         is_suppressed = self._tracker.is_suppressed(entry)
         # A process that exited for another reason follows its normal restart policy.
         should_resume = self._tracker.backoff_ns(entry) is not None
-        has_run = entry.placed and not entry.shortage
+        has_run = entry.placed and not entry.waits.shortage
         if entry.exit_status.cause == "node_shutdown":
             should_resume = entry.config.restart in RESUMABLE_POLICIES or not has_run
         if entry.is_attached or is_suppressed or not should_resume:
             self._persistent.delete_process(entry)
             self._batches.on_job_exit(entry.config, process_status(entry))
             return
+        now_ns = self._engine.clock.elapsed_ns
         if has_run:
-            entry.continuation = None
-            entry.restarts += 1
-            entry.attempts = entry.attempts.after(entry.number, failed=entry.has_failed)
-        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+            self._persistent.save_successor(entry, _next_attempt(entry), now_ns=now_ns)
+        else:
+            self._persistent.save_process(entry, now_ns=now_ns)
+
+
+def _next_attempt(entry: ProcessEntry) -> Job:
+    assert entry.exit_status is not None
+    has_failed = entry.exit_status.is_failure
+    return entry.job.for_restart(entry.bill.usage, entry.number, has_failed=has_failed)

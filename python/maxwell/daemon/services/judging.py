@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.daemon.storage.checkpoints import continue_job
+from maxwell.daemon.storage.checkpoints import apply_continuation
 
 if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState
@@ -17,20 +17,11 @@ if TYPE_CHECKING:
 
 
 def start_judge(
-    engine: AuctionEngine, persistent: PersistentState, job: ProcessEntry, *, is_deferred: bool
+    engine: AuctionEngine, persistent: PersistentState, entry: ProcessEntry, *, is_deferred: bool
 ) -> None:
     """Replaces a process that has `awaits_judge` set. A deferred judge runs in the next boot."""
-    continuation, usage = persistent.save_for_judge(job), job.usage
-    engine.forget(job)
-    if is_deferred:
-        return
-    judge = engine.add(job.config, job.admitted, number=job.number)
-    continue_job(judge, continuation)
-    judge.restarts, judge.attempts, judge.prior = job.restarts, job.attempts, usage
-    judge.folder, judge.registered_s = job.folder, job.registered_s
-    judge.paused_by, judge.last_ports = job.paused_by, job.last_ports
-    judge.fleet_warnings, judge.bid_reasons = job.fleet_warnings, job.bid_reasons
-    judge.replicates_usage = job.replicates_usage
-    judge.funds.may_reserve_more = job.funds.may_reserve_more
-    if job.epoch:
-        engine.processes.set_lease_epoch(judge, job.epoch)
+    job = persistent.save_for_judge(entry)
+    engine.forget(entry)
+    if not is_deferred:
+        judge = engine.add(entry.config, entry.admitted, job, number=entry.number)
+        apply_continuation(judge)

@@ -102,8 +102,8 @@ class MetricsCollector:
             states={state: states[state] for state in _STATES},
             endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
             succeeded=self._succeeded,
-            paused=sum(e.is_paused and not e.is_paused_by_user for e in active),
-            paused_by_user=sum(e.is_paused and e.is_paused_by_user for e in active),
+            paused=sum(e.is_paused and not e.job.is_paused_by_user for e in active),
+            paused_by_user=sum(e.is_paused and e.job.is_paused_by_user for e in active),
             cells_lost=sum(cell.restarts + cell.is_abandoned for cell in engine.cell_pool),
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
@@ -151,7 +151,7 @@ def _state(entry: ProcessEntry) -> ProcessState:
 
 def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
     """Returns a process's sort key: energy in the last second, then total energy."""
-    energies = [energy_uj for _, energy_uj, _ in entry.trend]
+    energies = [energy_uj for _, energy_uj, _ in entry.trend.samples]
     return energies[-1] - energies[0] if energies else 0, entry.energy_uj
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.config import ProcessConfig
 from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
@@ -107,7 +109,8 @@ class ModelKeys:
         last = self._exited.find(config.name)
         entry = self._engine.add(config, NO_WORKLOAD)
         if last is not None and last.process.account == config.account:
-            entry.prior = JobUsage(last.process.used_uj, last.process.models)
+            usage = JobUsage(last.process.used_uj, last.process.models)
+            entry.job = replace(entry.job, prior=usage)
             self._call_logs.continue_log(last.process.pid, entry.number)
             restore_totals(entry, self._call_logs)
         self._publish("submitted", entry)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.daemon.rpc import ledger_messages, messages
 from maxwell.daemon.services.request_dispatcher import RequestDispatcher
-from maxwell.engine.core.process_state import NODE_SHUTDOWN
+from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.grants.token import PREFIX
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.engine.core.restart_policy import policy_restarts
 from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, BACKOFF_RESET_NS
 
 if TYPE_CHECKING:
@@ -23,12 +24,12 @@ class RestartTracker:
 
     def is_suppressed(self, entry: ProcessEntry) -> bool:
         """Returns whether a process was killed deliberately or has reached a lifetime limit."""
-        return entry.limit_reached or entry.kill_reason is not None
+        return entry.limit_reached or entry.job.kill_reason is not None
 
     def backoff_ns(self, entry: ProcessEntry) -> int | None:
         """Returns the delay before restarting an exited process, or None for no restart."""
         last_ns = self._backoffs_ns.pop(entry.number, 0)
-        if self.is_suppressed(entry) or not entry.policy_restarts:
+        if self.is_suppressed(entry) or not policy_restarts(entry):
             return None
         began_ns = max(entry.registered_ns, entry.config.start_after_ns)
         if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:

@@ -17,8 +17,8 @@ from maxwell.config.schema import tenant_disk_bytes
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.sandbox_owners import is_over
 from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
-from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of, continue_job
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, apply_continuation, continuation_of
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import owner_exhausted
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.suspension import delete_checkpoint
@@ -70,23 +70,23 @@ class SandboxKeeper:
         except OSError as error:
             self._stop(entry, f"cannot open its disk: {error.strerror}; fix that on the node")
             return
-        if entry.continuation is None:
+        if entry.job.continuation is None:
             return
         if vm.checkpoint is not None and not has_manifest(vm.checkpoint):
             _drop_memory(entry)
-            entry.restarts = max(1, entry.restarts)
-        if entry.restarts and not _has_files(entry):
+            entry.job = replace(entry.job, restarts=max(1, entry.job.restarts))
+        if entry.job.restarts and not _has_files(entry):
             self._end(entry, "it has no disk to restart from")
         elif sandbox.stop_reason:
-            entry.stop_reason = sandbox.stop_reason
+            entry.job = replace(entry.job, stop_reason=sandbox.stop_reason)
             self._kept_until_s[entry] = sandbox.kept_until_s
         else:
             try:
-                self._check_permission(entry, runs=not entry.is_paused_by_user)
+                self._check_permission(entry, runs=not entry.job.is_paused_by_user)
             except MaxwellError as error:  # Not stored, because the next boot checks again.
-                entry.paused_by = entry.paused_by or "holder"
-                entry.stop_reason = f"{error.message}; {error.hint}; its files are kept until then"
-                self._engine.warn(f"{entry.name} is paused: {entry.stop_reason}")
+                reason = f"{error.message}; {error.hint}; its files are kept until then"
+                _mark_stopped(entry, reason)
+                self._engine.warn(f"{entry.name} is paused: {entry.job.stop_reason}")
 
     def _open_disk(self, entry: ProcessEntry, name: str) -> LiveDisk:
         from maxwell.vm.kept_disks import DiskOwner, LiveDisk
@@ -117,8 +117,8 @@ class SandboxKeeper:
         try:
             vm.disk = vm.disk or self._open_disk(entry, sandbox.disk)
         except OSError as error:
-            raise VmError(entry.stop_reason, code="MX2105") from error
-        entry.stop_reason = ""
+            raise VmError(entry.job.stop_reason, code="MX2105") from error
+        entry.job = replace(entry.job, stop_reason="")
         _configure(entry, stop_reason="", kept_until_s=0.0)
         self._kept_until_s.pop(entry, None)
 
@@ -141,10 +141,12 @@ class SandboxKeeper:
         from maxwell.vm.kept_disks import RETENTION_DAYS
 
         self._kept_until_s.pop(entry, None)
-        vm.is_preserved &= entry.kill_reason is None
+        vm.is_preserved &= entry.job.kill_reason is None
         # A client of the node API can give a sandbox its own command, which ends it.
         is_done = status.cause in _COMMAND_CAUSES and entry.config.command[1:] != ("idle",)
-        if entry.kill_reason is None and (vm.is_preserved or (_has_files(entry) and not is_done)):
+        if entry.job.kill_reason is None and (
+            vm.is_preserved or (_has_files(entry) and not is_done)
+        ):
             return True
         if vm.disk is None or is_done or status.cause in _DELETING_CAUSES:
             delete_checkpoint(entry)
@@ -168,12 +170,12 @@ class SandboxKeeper:
         if not vm.is_preserved:
             self._handle_failure(entry)
         state = continuation_of(entry)
-        if not entry.placed and entry.continuation is not None:
-            state = replace(entry.continuation, checkpoint=state.checkpoint)
-        if entry.stop_reason and entry.config.funding.is_refilled:
+        if not entry.placed and entry.job.continuation is not None:
+            state = replace(entry.job.continuation, checkpoint=state.checkpoint)
+        if entry.job.stop_reason and entry.config.funding.is_refilled:
             state = replace(state, balance_credits=entry.config.funds_uj, is_paused=False)
-        usage, entry.continuation = entry.usage, state
-        self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
+        job = entry.job.for_resume(entry.bill.usage, state)
+        self._persistent.save_successor(entry, job, now_ns=engine.clock.elapsed_ns)
         engine.forget(entry)
         until_s = self._kept_until_s.pop(entry, None)
         if is_deferred:
@@ -181,13 +183,10 @@ class SandboxKeeper:
                 # A recovery must not change the drives of a checkpoint.
                 self._persistent.store.after_commit(vm.disk.remove)
             return None
-        new = engine.add(entry.config, entry.admitted, number=entry.number)
-        continue_job(new, state, self._checkpoints)
+        new = engine.add(entry.config, entry.admitted, job, number=entry.number)
+        apply_continuation(new, self._checkpoints)
         assert new.vm is not None
-        new.vm.disk, new.stop_reason = vm.disk, entry.stop_reason
-        new.restarts, new.prior, new.conversations = entry.restarts, usage, entry.conversations
-        new.folder, new.registered_s = entry.folder, entry.registered_s
-        new.paused_by, new.last_ports = entry.paused_by, entry.last_ports
+        new.vm.disk = vm.disk
         if until_s is not None:
             self._kept_until_s[new] = until_s
         return new
@@ -197,11 +196,11 @@ class SandboxKeeper:
         assert vm is not None
         assert status is not None
         had_memory = bool(vm.state or vm.checkpoint)
-        is_stable = not entry.restarts or entry.ended_ns - entry.registered_ns >= STABLE_NS
+        is_stable = not entry.job.restarts or entry.ended_ns - entry.registered_ns >= STABLE_NS
         is_unusable = status.cause == "restore_failed"
         if had_memory and (is_unusable or vm.checkpoint is None or not has_manifest(vm.checkpoint)):
             _drop_memory(entry)
-            entry.restarts += 1
+            entry.job = replace(entry.job, restarts=entry.job.restarts + 1)
             self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
@@ -220,9 +219,13 @@ class SandboxKeeper:
 
         until_s = self._engine.clock.source.wall_s() + RETENTION_DAYS * 86_400
         date = datetime.fromtimestamp(until_s, UTC).isoformat(timespec="minutes")
-        entry.stop_reason = f"{why}; its files are kept until {date}"
-        entry.paused_by, self._kept_until_s[entry] = entry.paused_by or "holder", until_s
-        _configure(entry, stop_reason=entry.stop_reason, kept_until_s=until_s)
+        _mark_stopped(entry, f"{why}; its files are kept until {date}")
+        self._kept_until_s[entry] = until_s
+        _configure(entry, stop_reason=entry.job.stop_reason, kept_until_s=until_s)
+
+
+def _mark_stopped(entry: ProcessEntry, reason: str) -> None:
+    entry.job = replace(entry.job, stop_reason=reason, paused_by=entry.job.paused_by or "holder")
 
 
 def _funding_advice(config: ProcessConfig) -> str:

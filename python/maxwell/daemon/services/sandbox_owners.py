@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.daemon.services.tenants import provider_environment
 from maxwell.daemon.storage.usage import usage_account
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.drivers.process.launch_setup import command_environment
 from maxwell.errors import MaxwellError, NodeError
@@ -51,21 +51,21 @@ class SandboxOwners:
     def bind(self, process: ProcessConfig) -> ProcessConfig:
         """Gives a new sandbox its job's payer, hosts and providers, or raises `NodeError`."""
         assert process.sandbox is not None
-        job = self._engine.processes.by_name.get(name := process.sandbox.owner)
-        if job is None or is_over(job) or job.config.sandbox or not job.config.command:
+        owner = self._engine.processes.by_name.get(name := process.sandbox.owner)
+        if owner is None or is_over(owner) or owner.config.sandbox or not owner.config.command:
             raise _not_running(name)
-        config = job.config
+        config = owner.config
         is_foreign = process.holder and process.account != config.account
         if is_foreign or process.is_tenant != config.is_tenant:
             raise _not_running(name)
-        providers = provider_environment(command_environment(config)) if job.calls else {}
+        providers = provider_environment(command_environment(config)) if owner.calls else {}
         if providers:
             limit = config.conversation_spend_max_microusd
             process = replace(process, conversation_spend_max_microusd=limit)
         assert process.sandbox is not None
         return replace(
             process,
-            sandbox=replace(process.sandbox, owner_registered_s=job.registered_s),
+            sandbox=replace(process.sandbox, owner_registered_s=owner.job.registered_s),
             account=config.account,
             env=tuple(providers.items()),
             allow_hosts=_hosts_within(process, config),
@@ -84,8 +84,8 @@ class SandboxOwners:
 
     def use(self, request: UseSandbox) -> None:
         """Handles a request; raises `NodeError` (MX2002) if its job is not running."""
-        job = self._find(request.job, request.registered_s)
-        if request.job and (job is None or is_over(job)):
+        owner = self._find(request.job, request.registered_s)
+        if request.job and (owner is None or is_over(owner)):
             raise _not_running(request.job)
         entry = self._engine.processes.by_name.get(request.sandbox)
         if entry is None or entry.exit_status or (sandbox := entry.config.sandbox) is None:
@@ -93,16 +93,16 @@ class SandboxOwners:
         if sandbox.owner or not sandbox.stays or (entry.calls and entry.calls.gateway.in_flight):
             return
         config = entry.config
-        if job is None:
+        if owner is None:
             is_limited = self._engine.economy.ledger.limits_dollars(config.account)
             self._assign(entry, None, may_call_models=is_limited and not config.home_account)
-        elif _payer(config) == _payer(job.config) and (
-            _hosts_within(config, job.config) == config.allow_hosts
+        elif _payer(config) == _payer(owner.config) and (
+            _hosts_within(config, owner.config) == config.allow_hosts
         ):
             own, its = (
-                {*configured_providers(command_environment(c))} for c in (config, job.config)
+                {*configured_providers(command_environment(c))} for c in (config, owner.config)
             )
-            self._assign(entry, job, may_call_models=own <= its)
+            self._assign(entry, owner, may_call_models=own <= its)
 
     def on_exit(self, entry: ProcessEntry) -> None:
         """Completes the bill of a process that has exited, or that of its job."""
@@ -120,8 +120,8 @@ class SandboxOwners:
             assert sandbox is not None
             if entry.exit_status is not None:
                 continue
-            if job := self._find(sandbox.owner, sandbox.owner_registered_s):
-                self._assign(entry, job, may_call_models=sandbox.may_call_models)
+            if owner := self._find(sandbox.owner, sandbox.owner_registered_s):
+                self._assign(entry, owner, may_call_models=sandbox.may_call_models)
             elif is_expected(sandbox.owner):
                 continue
             elif is_recovered:  # A restart of the node must not delete its files.
@@ -132,15 +132,15 @@ class SandboxOwners:
 
     def poll(self) -> None:
         """Ends the sandboxes of the jobs that are over."""
-        for job in dict.fromkeys(entry.owner for entry in self._owned if entry.owner):
-            self._persistent.save_process_later(job, self._engine.clock, is_binding=False)
-            self._engine.wake(job)
-            config = job.config
+        for owner in dict.fromkeys(entry.owner for entry in self._owned if entry.owner):
+            self._persistent.save_process_later(owner, self._engine.clock, is_binding=False)
+            self._engine.wake(owner)
+            config = owner.config
             is_limited = config.energy_max_uj is not None or not config.funding.is_refilled
-            for entry in list(job.sandboxes.active) if is_over(job) else ():
+            for entry in list(owner.sandboxes.active) if is_over(owner) else ():
                 self._end(entry, may_run=not (is_limited or config.home_account))
         for entry, is_ready in list(self._ending.items()):
-            if entry.owner is not None and not entry.owner.awaits_sandboxes:
+            if entry.owner is not None and not entry.owner.sandboxes.are_awaited:
                 continue  # Its job still runs, and could resume it outside its limits.
             if is_ready and not (entry.calls and entry.calls.gateway.in_flight):
                 del self._ending[entry]
@@ -154,13 +154,15 @@ class SandboxOwners:
         self._ending[entry] = sandbox.stays and may_run
         if self._ending[entry]:
             return
-        is_paused = entry.is_paused_by_user and not sandbox.stop_reason
+        is_paused = entry.job.is_paused_by_user and not sandbox.stop_reason
         if sandbox.stays or is_paused or sandbox.on_timeout == "pause":
             self._engine.pauses.request(entry, "pause", partial(self._on_pause, entry), "holder")
         else:
             reason = f"its job {sandbox.owner} has ended"
             # `SandboxKeeper` keeps the disk of one that could not run.
-            is_unfunded = (job := entry.owner) and (job.was_cut_short or energy_exhausted(job))
+            is_unfunded = (owner := entry.owner) and (
+                owner.sandboxes.keep_disks or energy_exhausted(owner)
+            )
             cause = "start_failed" if sandbox.stop_reason or is_unfunded else "kill_requested"
             self._kill(entry, ExitStatus("killed", cause, reason))
 
@@ -169,11 +171,15 @@ class SandboxOwners:
         self._ending[entry] = True
 
     def _find(self, name: str, registered_s: float) -> ProcessEntry | None:
-        job = self._engine.processes.by_name.get(name)
-        return job if job and job.registered_s == registered_s and not job.exit_status else None
+        owner = self._engine.processes.by_name.get(name)
+        return (
+            owner
+            if owner and owner.job.registered_s == registered_s and not owner.exit_status
+            else None
+        )
 
     def _assign(
-        self, entry: ProcessEntry, job: ProcessEntry | None, *, may_call_models: bool
+        self, entry: ProcessEntry, owner: ProcessEntry | None, *, may_call_models: bool
     ) -> None:
         self._detach(entry)
         assert entry.config.sandbox is not None
@@ -181,39 +187,40 @@ class SandboxOwners:
             entry.config,
             sandbox=replace(
                 entry.config.sandbox,
-                owner=job.name if job else "",
-                owner_registered_s=job.registered_s if job else 0.0,
-                stays=entry.config.sandbox.stays or job is None,
+                owner=owner.name if owner else "",
+                owner_registered_s=owner.job.registered_s if owner else 0.0,
+                stays=entry.config.sandbox.stays or owner is None,
                 may_call_models=may_call_models,
             ),
-            home_share=job.config.home_share if job else "",
+            home_share=owner.config.home_share if owner else "",
         )
-        if job is not None:
-            entry.owner, self._owned[entry] = job, None
-            job.sandboxes.add(entry)
+        if owner is not None:
+            entry.owner = owner
+            self._owned[entry] = None
+            owner.sandboxes.add(entry)
         if entry.calls is not None:
             entry.calls.on_owner_changed()
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     def _detach(self, entry: ProcessEntry) -> None:
-        if (job := entry.owner) is not None:
-            job.sandboxes.remove(entry)
+        if (owner := entry.owner) is not None:
+            owner.sandboxes.remove(entry)
             entry.owner = None
             del self._owned[entry]
 
 
-def is_over(job: ProcessEntry) -> bool:
+def is_over(owner: ProcessEntry) -> bool:
     """Returns whether a job may no longer run sandboxes."""
-    return job.awaits_sandboxes or energy_exhausted(job) is not None
+    return owner.sandboxes.are_awaited or energy_exhausted(owner) is not None
 
 
 def _payer(config: ProcessConfig) -> tuple[str, str, bool]:
     return usage_account(config), config.home_account, config.is_tenant
 
 
-def _hosts_within(sandbox: ProcessConfig, job: ProcessConfig) -> tuple[str, ...]:
+def _hosts_within(sandbox: ProcessConfig, owner: ProcessConfig) -> tuple[str, ...]:
     hosts = sandbox.allow_hosts
-    return narrow_allowlist(hosts, job.allow_hosts) if job.confine else hosts
+    return narrow_allowlist(hosts, owner.allow_hosts) if owner.confine else hosts
 
 
 def _not_running(name: str) -> NodeError:

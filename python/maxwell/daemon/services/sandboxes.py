@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from maxwell.daemon.services.sandbox_owners import SandboxOwners
 from maxwell.daemon.services.tenants import provider_environment
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import ConfigError
 from maxwell.units import NS_PER_S
 
@@ -143,8 +143,8 @@ class Sandboxes:
         assert entry.config.sandbox is not None
         if entry.exit_status is not None or entry in self._resuming:
             return
-        if entry.is_paused_by_user or entry.config.sandbox.on_timeout == "pause":
-            if not entry.is_paused_by_user:
+        if entry.job.is_paused_by_user or entry.config.sandbox.on_timeout == "pause":
+            if not entry.job.is_paused_by_user:
                 sandbox = replace(entry.config.sandbox, is_timed_out=True)
                 entry.config = replace(entry.config, sandbox=sandbox)
             # A pause that is in progress may still fail.
@@ -155,5 +155,6 @@ class Sandboxes:
     def _on_pause(self, entry: ProcessEntry, error: MaxwellError | None) -> None:
         if error is not None and not (entry.exit_status or entry.kill_status or entry.is_stopping):
             entry.warnings.append(error.message)
-            entry.paused_by = "holder"  # It keeps its disk, but not its memory.
+            # It keeps its disk, but not its memory.
+            entry.job = replace(entry.job, paused_by="holder")
             self._engine.placement.kill(entry.name, ExitStatus("lost", "vm_failed", error.message))

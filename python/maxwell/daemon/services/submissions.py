@@ -26,11 +26,11 @@ from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
 from maxwell.daemon.services.tenants import check_tenant_vm, with_permitted_hosts
-from maxwell.daemon.storage.checkpoints import continue_job
+from maxwell.daemon.storage.checkpoints import apply_continuation
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.prepared_workload import AdmittedVm
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
@@ -173,17 +173,7 @@ class SubmissionManager:
             # The row has the delay that was left, which a clock step must not lengthen.
             config = replace(row.config, start_after_ns=min(wait_ns, row.config.start_after_ns))
             config = with_permitted_hosts(self._engine.config, config)
-            request = messages.Submit(
-                id="",
-                processes=(config,),
-                folder=str(row.folder),
-                prior=row.prior,
-                restarts=row.restarts,
-                attempts=row.attempts,
-                replicates_usage=row.replicates_usage,
-                paused_by=row.paused_by,
-                epoch=row.epoch,
-            )
+            request = messages.Submit("", (config,), folder=str(row.folder), job=row.job)
             self._admit(_PendingSubmission([], request, (config,), number))
         for template in self._batches.templates:
             if not template.cluster_job:
@@ -261,7 +251,7 @@ class SubmissionManager:
             self._catalog.check(process, own_rewards, [model.name for model in own_models])
             self._catalog.check_reward_owners(process, own_rewards)
             # The cluster has checked its own jobs against all nodes.
-            if self._engine.gpus is not None and not (operation.cluster_job or operation.epoch):
+            if self._engine.gpus is not None and not (operation.cluster_job or operation.job.epoch):
                 self._engine.gpus.check(process)
             process = self._sandboxes.with_model_access(process)
             self._payers.accounts.check_funds(process, operation.accounts)
@@ -296,7 +286,7 @@ class SubmissionManager:
                 any(
                     name in used for used in (self._engine.processes.by_name, self._reserved, taken)
                 )
-                or self._batches.reserves(name, is_cluster_job=bool(request.epoch))
+                or self._batches.reserves(name, is_cluster_job=bool(request.job.epoch))
                 or any(is_member_name(name, template) for template in templates)
             )
 
@@ -419,17 +409,9 @@ class SubmissionManager:
         self._release_name(pending.request.supersedes)
         for entry in entries[:1]:
             entry.warnings += pending.request.warnings
-            entry.fleet_warnings = pending.request.fleet_warnings
+            entry.job = replace(entry.job, fleet_warnings=pending.request.fleet_warnings)
         for entry in entries:
-            entry.prior, entry.replicates_usage = (
-                pending.request.prior,
-                pending.request.replicates_usage,
-            )
-            entry.restarts, entry.attempts = pending.request.restarts, pending.request.attempts
-            entry.paused_by = pending.request.paused_by
-            if pending.request.epoch:
-                self._engine.processes.set_lease_epoch(entry, pending.request.epoch)
-            entry.folder, entry.is_attached = Path(pending.request.folder), pending.request.attach
+            entry.is_attached = pending.request.attach
             if pending.request.checkpoint and entry.vm is not None:
                 entry.vm.checkpoint = Path(pending.request.checkpoint)
             if pending.previous_number is not None:
@@ -492,6 +474,7 @@ class SubmissionManager:
             self._payers.accounts.open_or_top_up(work.accounts, escrows_uj=escrows_uj)
             self._payers.sponsors.open(work, processes, loaded)
             self._resources.add_models(work, loaded)
+        job = replace(pending.request.job, folder=Path(pending.request.folder))
         entries: list[ProcessEntry] = []
         for process in processes:
             admitted = compiled.admitted[process.name]
@@ -499,16 +482,14 @@ class SubmissionManager:
             if process.is_template:
                 self._batches.add(process, admitted, pending.request)
             else:
-                entries.append(self._engine.add(self._with_absolute_start(process), admitted))
+                entries.append(self._engine.add(self._with_absolute_start(process), admitted, job))
         return entries
 
     def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
-        """Restores the submission time and reward state of a process from the previous boot."""
+        """Restores the balance, logs and reward state of a process from the previous boot."""
         row = self._recovered.pop(previous_number)
-        entry.registered_s = row.taken_in_s
-        entry.last_ports = row.ports
         if row.continuation is not None:
-            continue_job(entry, row.continuation, self._checkpoints)
+            apply_continuation(entry, self._checkpoints)
             self._logs.continue_log(previous_number, entry.number)
             self._call_logs.continue_log(previous_number, entry.number)
         restore_totals(entry, self._call_logs)

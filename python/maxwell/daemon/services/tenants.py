@@ -105,7 +105,7 @@ def paused_bytes(engine: AuctionEngine, process: ProcessConfig) -> dict[str, int
     """Returns the space of the other sandboxes of a process's grant that are not in memory."""
     sizes: dict[str, int] = {}
     for entry in engine.processes.current.values():
-        if (vm := entry.vm) is None or vm.disk is None or not entry.is_paused_by_user:
+        if (vm := entry.vm) is None or vm.disk is None or not entry.job.is_paused_by_user:
             continue
         is_own = entry.config.is_tenant and grant_of(entry.config.account) == grant_of(
             process.account

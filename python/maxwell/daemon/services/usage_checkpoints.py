@@ -99,7 +99,7 @@ class Checkpoints(UsageStore):
         if (job := entry.owner) is not None and job.exit_status is None:
             self.save(job, is_reservation=is_reservation, is_refund=is_refund)
         if (batch := entry.config.cluster_batch) and not entry.config.home_node:
-            bill = total(entry.worst_case + entry.sandboxes.bill(is_worst_case=True).models)
+            bill = total(entry.bill.worst_case + entry.sandboxes.bill(is_worst_case=True).models)
             self.on_charged(batch, entry.name, str(entry.number), call_usage(bill))
         is_limited = self._is_limited(entry)
         if is_reservation and not is_limited:  # The next commit counts it as daily spending.
@@ -114,8 +114,8 @@ class Checkpoints(UsageStore):
             self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         if self.is_member and not is_reservation:
             self._usage.count([entry])
-        if entry.replicates_usage or entry.epoch:
-            is_awaited = entry.replicates_usage or not entry.config.home_account
+        if entry.job.replicates_usage or entry.job.epoch:
+            is_awaited = entry.job.replicates_usage or not entry.config.home_account
             replica = self._replicas.get(entry.number)
             if replica is None or not self._is_covered(entry, replica):
                 self._replicate(entry, is_required=is_reservation and is_awaited)
@@ -129,7 +129,7 @@ class Checkpoints(UsageStore):
         if _is_billed_by_ledger(job) and self._is_covered(job, replica):
             return
         unused = self.unused_lease(job.number)
-        if unused is None or _model_usage(job.worst_usage) + unused != replica.covered:
+        if unused is None or _model_usage(job.bill.worst_usage) + unused != replica.covered:
             self._replicate(job)
 
     def _is_covered(self, entry: ProcessEntry, replica: _Replica) -> bool:
@@ -138,7 +138,7 @@ class Checkpoints(UsageStore):
             return False
         if _is_billed_by_ledger(entry):
             return self._engine.clock.elapsed_ns < replica.due_ns + TOKENS_INTERVAL_NS
-        return _model_usage(entry.worst_usage).beyond(replica.covered) == NOTHING
+        return _model_usage(entry.bill.worst_usage).beyond(replica.covered) == NOTHING
 
     def object_owner(self, config: ProcessConfig) -> tuple[str, str]:
         """A holder's name spans its grants. The operator's `spend_limit` blocks are one holder."""
@@ -163,7 +163,11 @@ class Checkpoints(UsageStore):
         config, calls = entry.config, entry.calls
         if self.is_member or calls is None or config.sandbox or entry.sandboxes.active:
             return False
-        if calls.energy.is_paid or config.energy_max_uj is not None or entry.inference_premium:
+        if (
+            calls.energy.is_paid
+            or config.energy_max_uj is not None
+            or entry.bill.host_premium_credits
+        ):
             return False
         return config.account not in self._engine.economy.ledger.grants
 
@@ -174,7 +178,7 @@ class Checkpoints(UsageStore):
 
     def start(self, entry: ProcessEntry) -> None:
         """Sends a newly started process's usage to the cluster, if it is replicated."""
-        if entry.replicates_usage and entry.exit_status is None:
+        if entry.job.replicates_usage and entry.exit_status is None:
             self._replicate(entry)
 
     def confirm(self, number: int, version: int) -> None:
@@ -186,7 +190,7 @@ class Checkpoints(UsageStore):
         """Resends unconfirmed checkpoints and sends new checkpoints for jobs with `energy_max`."""
         for number, replica in self._replicas.items():
             entry = self._engine.processes.by_number[number]
-            is_metered = entry.replicates_usage and entry.config.energy_max_uj is not None
+            is_metered = entry.job.replicates_usage and entry.config.energy_max_uj is not None
             is_stale = replica.confirmed < replica.sent or is_metered
             if is_stale and self._engine.clock.elapsed_ns >= replica.due_ns:
                 self._replicate(entry)
@@ -196,11 +200,11 @@ class Checkpoints(UsageStore):
         self._replicas.pop(entry.number, None)
 
     def _replicate(self, entry: ProcessEntry, *, is_required: bool = False) -> None:
-        first = bool(entry.judged_exit) << 31  # A judge's versions follow its job's.
+        first = bool(entry.job.judged_exit) << 31  # A judge's versions follow its job's.
         replica = self._replicas.setdefault(entry.number, _Replica(first))
         replica.sent += 1
         replica.due_ns = self._engine.clock.elapsed_ns + INTERVAL_NS
-        usage = entry.worst_usage.plus(self._unreported_uj(entry), ())
+        usage = entry.bill.worst_usage.plus(self._unreported_uj(entry), ())
         if usage.models and (unused := self.unused_lease(entry.number) or NOTHING) != NOTHING:
             main = max(usage.models, key=lambda bill: bill.cost_microusd)
             lease = ModelBill(
@@ -225,13 +229,13 @@ class Checkpoints(UsageStore):
         Returns 0 if the process has no `energy_max` limit.
         """
         config = entry.config
-        if config.energy_max_uj is None or not entry.replicates_usage:
+        if config.energy_max_uj is None or not entry.job.replicates_usage:
             return 0
         price_ppm = max(PPM, 0 if entry.slot is None else entry.slot.price_ppm)
         max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
         if entry.gpu is not None:
             max_uj += entry.gpu.limit_mw * 1_000 * UNREPORTED_S
-        usage = entry.worst_usage
+        usage = entry.bill.worst_usage
         ledger, balance = self._engine.economy.ledger, entry.funds.full_credits
         if entry.placed:  # A job can be paused before it is funded.
             balance = ledger.statement(entry.pid).balance
@@ -243,14 +247,14 @@ class Checkpoints(UsageStore):
         config, ledger = entry.config, self._engine.economy.ledger
         is_paid = entry.calls is not None and entry.calls.energy.is_paid
         is_limited = config.has_lifetime_limit or ledger.has_daily_limit(config.account)
-        return is_paid or is_limited or config.account in ledger.grants or bool(entry.epoch)
+        return is_paid or is_limited or config.account in ledger.grants or bool(entry.job.epoch)
 
 
 def _is_billed_by_ledger(entry: ProcessEntry) -> bool:
     config = entry.config
-    has_spend_max = config.spend_max_microusd not in (None, entry.remote_total_microusd)
+    has_spend_max = config.spend_max_microusd not in (None, entry.call_status.remote_total_microusd)
     has_limit = has_spend_max or config.energy_max_uj is not None
-    return bool(config.cluster_batch) and not (has_limit and entry.replicates_usage)
+    return bool(config.cluster_batch) and not (has_limit and entry.job.replicates_usage)
 
 
 def _model_usage(usage: JobUsage) -> Amount:

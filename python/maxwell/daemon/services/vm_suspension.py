@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.checkpoints import continuation_of, give_to_cluster
-from maxwell.engine.core.process_state import NODE_SHUTDOWN
+from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.suspension import suspend_error
 
 if TYPE_CHECKING:
@@ -80,7 +80,9 @@ class VmSuspender:
         if entry.placed:
             _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
             self._driver.preserve(entry)
-        elif entry.epoch and entry.vm.checkpoint is not None:  # A moved VM is waiting for funds.
+        elif (
+            entry.job.epoch and entry.vm.checkpoint is not None
+        ):  # A moved VM is waiting for funds.
             entry.vm.is_preserved = True
             self._engine.placement.kill(entry.name, NODE_SHUTDOWN)
         else:
@@ -91,11 +93,11 @@ class VmSuspender:
         """Stores an exited process if the next boot continues it; returns whether it does."""
         if entry.vm is None or not entry.vm.is_preserved:
             return False
-        if entry.epoch:
+        if entry.job.epoch:
             if (checkpoint := entry.vm.checkpoint) is not None:
                 give_to_cluster(checkpoint, self._state, entry.number, entry.admitted.digest)
             return False
-        entry.continuation = continuation_of(entry)
-        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        job = entry.job.for_resume(entry.bill.usage, continuation_of(entry))
+        self._persistent.save_successor(entry, job, now_ns=self._engine.clock.elapsed_ns)
         self.preserved.append(entry.config)
         return True

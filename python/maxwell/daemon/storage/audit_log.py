@@ -15,7 +15,7 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.storage.recovery import lost_receipt_values
-from maxwell.engine.core.process_state import NODE_CRASH
+from maxwell.engine.core.exit_status import NODE_CRASH
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode

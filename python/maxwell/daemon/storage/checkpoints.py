@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.engine.core.vm_status import Continuation
+from maxwell.engine.core.job import Continuation
+from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
 from maxwell.units import NS_PER_S
@@ -23,7 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.exit_status import ExitStatus
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.run_metrics import ProcessRecord
 
 CHECKPOINTS_DIR: Final = "checkpoints"
@@ -73,7 +75,7 @@ def paused_vm_of(entry: ProcessEntry, now_ns: int, wall_s: float) -> PausedVm | 
         checkpoint=vm.checkpoint.name,
         backend=vm.backend,
         is_emulated=vm.is_emulated,
-        launched_s=wall_s - (now_ns - (entry.launched_ns or now_ns)) / NS_PER_S,
+        launched_s=wall_s - (now_ns - (entry.launch.launched_ns or now_ns)) / NS_PER_S,
         disk_mtime_ns=_disk_mtime_ns(vm.checkpoint),
     )
 
@@ -137,14 +139,14 @@ def continuation_of(entry: ProcessEntry) -> Continuation:
     vm = entry.vm
     assert vm is not None
     return Continuation(
-        usage=total_record(entry.record(), entry.earlier_usage),
-        balance_credits=entry.returned_credits - entry.funds.parked_credits,
+        usage=total_record(process_record(entry), entry.job.earlier_usage),
+        balance_credits=entry.funds.returned_credits - entry.funds.parked_credits,
         backend=vm.backend,
         is_emulated=vm.is_emulated,
         checkpoint="" if vm.checkpoint is None else vm.checkpoint.name,
         checkpoint_bytes=vm.checkpoint_bytes,
         is_paused=vm.is_broke,
-        judged_exit=entry.judged_exit,
+        judged_exit=entry.job.judged_exit,
     )
 
 
@@ -156,9 +158,10 @@ def judge_continuation(
     return Continuation(usage=usage, balance_credits=credits, judged_exit=judged_exit)
 
 
-def continue_job(entry: ProcessEntry, continuation: Continuation, directory: Path = Path()) -> None:
-    """Gives a new process its job's balance and usage, and any checkpoint in `directory`."""
-    entry.continuation = continuation
+def apply_continuation(entry: ProcessEntry, directory: Path = Path()) -> None:
+    """Gives a new process its job's balance and warnings, and any checkpoint in `directory`."""
+    continuation = entry.job.continuation
+    assert continuation is not None, "BUG: the process continues no attempt"
     entry.funds.reduced_funds_uj = max(1, continuation.balance_credits)
     entry.warnings = list(continuation.usage.warnings)
     if continuation.checkpoint and (vm := entry.vm) is not None:

@@ -19,6 +19,8 @@ from maxwell.api.models import Network, Process, PublishedPort, Sandbox
 from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
 from maxwell.daemon.storage.checkpoints import total_record, with_sandboxes
 from maxwell.daemon.storage.uploads import display_name
+from maxwell.engine.core.process_reports import distinct_warnings, process_record, process_view
+from maxwell.engine.core.process_waits import waiting_reason
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import active_label
@@ -75,10 +77,10 @@ def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
 
 def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Process:
     """Returns a process's status as an API model, with a command line of at most `bytes_max`."""
-    config, view, slot = entry.config, entry.view(), entry.slot
+    config, view, slot = entry.config, process_view(entry), entry.slot
     what, quoted = command_line(config, bytes_max)
     seconds = view.bankrupt_in_s
-    now_ns, usage, sandboxes = entry.seen_ns, entry.usage, entry.sandboxes.bill()
+    now_ns, usage, sandboxes = entry.seen_ns, entry.bill.usage, entry.sandboxes.bill()
     status = Process(
         name=config.name,
         pid=entry.number,
@@ -87,10 +89,12 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         kind="command" if config.command or config.is_key else "module",
         what=what,
         quoted=quoted,
-        submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
+        submitted_at=datetime.fromtimestamp(entry.job.registered_s, UTC).isoformat(
+            timespec="seconds"
+        ),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
         balance_credits=view.balance_credits if entry.exit_status is None else 0,
-        paid_credits=view.paid_credits + entry.remote_call_credits + sandboxes.paid_credits,
+        paid_credits=view.paid_credits + entry.bill.remote_call_credits + sandboxes.paid_credits,
         earned_credits=view.earned_credits,
         energy_uj=view.energy_uj + sandboxes.energy_uj,
         power_mw=view.power_mw,
@@ -104,11 +108,11 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         cause=view.cause,
         reason=view.reason,
         exit_code=None if entry.exit_status is None else entry.exit_status.exit_code,
-        restarts=entry.restarts,
+        restarts=entry.job.restarts,
         restart=config.restart,
-        attempts=entry.attempts,
+        attempts=entry.job.attempts,
         holder=config.holder,
-        bits_q32=entry.bits_q32,
+        bits_q32=entry.earnings.bits_q32,
         used_uj=usage.used_uj,
         rent_credits=0 if slot is None else slot.rent,
         models=usage.models,
@@ -116,30 +120,34 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         energy_max_uj=config.energy_max_uj,
         default_budget_uj=config.funding.budget_uj,
         paused=view.paused,
-        paused_by_user=entry.is_paused_by_user,
+        paused_by_user=entry.job.is_paused_by_user,
         pause_reserve_credits=entry.funds.pause_reserve_credits,
         limit_reached=entry.limit_reached,
-        warnings=entry.distinct_warnings,
-        fleet_warnings=entry.fleet_warnings,
+        warnings=distinct_warnings(entry),
+        fleet_warnings=entry.job.fleet_warnings,
         directory_id=config.directory_id,
     )
-    if entry.call_wait and entry.calls is not None and entry.exit_status is None:
+    if entry.call_status.wait and entry.calls is not None and entry.exit_status is None:
         status = replace(status, call_wait=entry.calls.wait)
     if config.gpus:
-        is_queued = entry.gpu_wait and entry.exit_status is None and not entry.awaits_resume
-        status = replace(status, gpus_awaited=config.gpus if is_queued else 0, gpus=entry.gpus)
+        is_queued = entry.waits.for_gpus and entry.exit_status is None and not entry.awaits_resume
+        status = replace(
+            status, gpus_awaited=config.gpus if is_queued else 0, gpus=entry.cards.uuids
+        )
     if entry.gpu is not None:
         status = replace(status, gpu=entry.gpu.bill)
-    if entry.ports:
-        status = replace(status, ports=tuple(PublishedPort(*one) for one in entry.ports.items()))
-    if config.sandbox and entry.exit_status is None and entry.kill_reason is None:
+    if entry.endpoints.ports:
+        status = replace(
+            status, ports=tuple(PublishedPort(*one) for one in entry.endpoints.ports.items())
+        )
+    if config.sandbox and entry.exit_status is None and entry.job.kill_reason is None:
         status = replace(status, sandbox=_sandbox_status(entry, config.sandbox))
         status = without_token(status)
     if (vm := entry.vm) is not None:
         status = replace(status, image=vm.image, vm_backend=vm.backend)
         if entry.exit_status is None:
             status = replace(status, vm_state=vm.state, checkpoint_bytes=vm.checkpoint_bytes)
-    if (earlier := entry.earlier_usage) is None:
+    if (earlier := entry.job.earlier_usage) is None:
         return status
     earlier = with_sandboxes(earlier)
     return replace(
@@ -169,14 +177,14 @@ def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:
         owner=sandbox.owner,
         stays=sandbox.stays,
         is_stopping=entry.is_stopping or entry.kill_status is not None,
-        stop_reason=entry.stop_reason,
+        stop_reason=entry.job.stop_reason,
     )
 
 
 def exited_process(entry: ProcessEntry) -> ExitedProcess:
     """Builds the record to retain for an exited process."""
-    status, record, earlier = process_status(entry), entry.record(), entry.earlier_usage
-    return ExitedProcess(status, record, _history(entry), entry.bid_reasons, earlier=earlier)
+    status, record, earlier = process_status(entry), process_record(entry), entry.job.earlier_usage
+    return ExitedProcess(status, record, _history(entry), entry.job.bid_reasons, earlier=earlier)
 
 
 def explain_process(
@@ -192,7 +200,8 @@ def explain_process(
     from maxwell.observe.explain_linux_process import describe_model_calls
     from maxwell.observe.explain_text import explanation_view
 
-    reasons = "".join(f"  {reason}\n" for reason in process.bid_reasons)
+    source = process if isinstance(process, ExitedProcess) else process.job
+    reasons = "".join(f"  {reason}\n" for reason in source.bid_reasons)
     bids = reasons and f"Latest bid changes:\n{reasons}"
     if not isinstance(process, ExitedProcess):
         previous = "" if before is None else _previous_attempt_text(before, process)
@@ -226,9 +235,9 @@ def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
 def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
     from maxwell.observe.process_list_format import exit_status_text
 
-    noun = "time" if entry.restarts == 1 else "times"
+    noun = "time" if entry.job.restarts == 1 else "times"
     return (
-        f"Restarted {entry.restarts:,} {noun}. Previous attempt: "
+        f"Restarted {entry.job.restarts:,} {noun}. Previous attempt: "
         f"{exit_status_text(before.process)}\n"
     )
 
@@ -258,8 +267,8 @@ def _active_text(entry: ProcessEntry) -> str:
     elif process.state == "pending":
         left_ns = entry.config.start_after_ns - entry.seen_ns
         why = "starting now"
-        if entry.waiting_reason is not None:
-            why = entry.waiting_reason
+        if waiting_reason(entry) is not None:
+            why = waiting_reason(entry)
         elif left_ns > 0 and not entry.placed:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
@@ -274,12 +283,13 @@ def _active_text(entry: ProcessEntry) -> str:
         if entry.calls is not None and (notice := entry.calls.hold.notice):
             lines.append(f"It is also {notice}.")
     elif entry.is_held:
-        lines += [f"It is {entry.waiting_reason}.", rent]
+        lines += [f"It is {waiting_reason(entry)}.", rent]
     elif process.paused and entry.gpu is not None:
+        owed_uj = entry.gpu.owed_uj
         lines.append(
-            f"It is short of credits, owes {joules(entry.gpu_owed_uj)} for its GPUs, and keeps "
+            f"It is short of credits, owes {joules(owed_uj)} for its GPUs, and keeps "
             "paying for them. Add credits with "
-            f"`{fund_command(process.name, entry.gpu_owed_uj + process.pause_reserve_credits)}`."
+            f"`{fund_command(process.name, owed_uj + process.pause_reserve_credits)}`."
         )
     elif process.paused:
         lines += [
@@ -295,24 +305,24 @@ def _active_text(entry: ProcessEntry) -> str:
         )
     elif entry.calls is not None and entry.calls.provider_wait:
         lines.append(f"It is {entry.calls.provider_wait}.")
-    elif entry.credit_wait:
-        lines.append(f"It is {entry.credit_wait}.")
+    elif entry.waits.for_credits:
+        lines.append(f"It is {entry.waits.for_credits}.")
     elif process.bankrupt_in_ms is not None and not (
-        entry.gpus and entry.config.funding.is_refilled
+        entry.cards.uuids and entry.config.funding.is_refilled
     ):
         lines.append(
             f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."
         )
     lines += wait_lines(process.call_wait)
-    if entry.gpus:
-        lines.append(f"It holds {', '.join(entry.gpus)}.")
-    if entry.thermal_quota_ppm < PPM and entry.config.bid_ppm is None:
+    if entry.cards.uuids:
+        lines.append(f"It holds {', '.join(entry.cards.uuids)}.")
+    if entry.bid.thermal_quota_ppm < PPM and entry.config.bid_ppm is None:
         lines.append(
             "The node is hot, so jobs without an explicit bid share "
-            f"{entry.thermal_quota_ppm / PPM:.1%} of each core."
+            f"{entry.bid.thermal_quota_ppm / PPM:.1%} of each core."
         )
     lines += _vm_lines(entry)
-    details = describe_model_calls(total_record(entry.record(), entry.earlier_usage))
+    details = describe_model_calls(total_record(process_record(entry), entry.job.earlier_usage))
     pause = entry.calls.hold.notice if entry.calls is not None else None
     if pause and any(pause in line for line in lines):
         details = [line for line in details if pause not in line]
@@ -325,12 +335,12 @@ def _vm_lines(entry: ProcessEntry) -> list[str]:
         return []
     lines = [f"It is a VM with image {vm.image}, on {vm.backend}."]
     if vm.is_on_disk:
-        awaits_user = entry.is_paused_by_user or entry.is_held
+        awaits_user = entry.job.is_paused_by_user or entry.is_held
         until = "until it is resumed" if awaits_user else "until it is funded"
         why = "for a move to another node" if vm.state == "held" else until
         size = format_bytes(vm.checkpoint_bytes)
         lines.append(f"It is on disk ({size}) {why}, and pays no rent for the guest's memory.")
-    if entry.continuation is not None and entry.continuation.checkpoint:
+    if entry.job.continuation is not None and entry.job.continuation.checkpoint:
         lines.append("It was written to disk when its node stopped, and continues from there.")
     return lines
 
@@ -341,7 +351,7 @@ def _history(entry: ProcessEntry) -> ProcessHistory:
     bid_ppm, price_ppm = (0, 0) if slot is None else (slot.bid_ppm, slot.price_ppm)
     samples = [
         Sample(t_ns, "ready", bid_ppm, price_ppm, balance, energy_uj)
-        for t_ns, energy_uj, balance in entry.trend
+        for t_ns, energy_uj, balance in entry.trend.samples
     ]
     return ProcessHistory(
         name=entry.name,

@@ -20,9 +20,10 @@ from msgspec.structs import replace
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, give_to_cluster, judge_continuation
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
+from maxwell.engine.core.exit_status import NODE_CRASH, ExitStatus
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
-from maxwell.engine.core.process_state import NODE_CRASH, ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.process.crash_records import collect_usage, record_prefix
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
 from maxwell.engine.subsystems.receipts import (
@@ -157,7 +158,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     for number, row in rows.items():
         if row.kill_reason is not None:
             del persistent.processes[number]
-        elif number in paused or (row.judged_exit and number in lost_by_number):
+        elif number in paused or (row.job.judged_exit and number in lost_by_number):
             row = _continued(row, paused.get(number), lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
         elif row.config.sandbox is not None and not row.is_attached:
@@ -171,15 +172,8 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
         ):
             last_attempt = lost_by_number[number].exited.process
             prior = JobUsage(last_attempt.used_uj, last_attempt.models)
-            row = replace(
-                row,
-                restarts=row.restarts + 1,
-                attempts=row.attempts.after(number),
-                prior=prior,
-                models=(),
-                continuation=None,
-                paused_vm=None,
-            )
+            job = row.job.for_restart(prior, number, has_failed=False)
+            row = replace(row.with_job(job), models=(), paused_vm=None)
             waiting[number] = persistent.processes[number] = row
         elif number in lost_by_number or row.is_attached or _is_cluster_restart(row):
             del persistent.processes[number]
@@ -228,15 +222,12 @@ def _recover_vms(
 def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -> ProcessRow:
     """Returns the row that a clean shutdown would have stored for a paused VM or a judge."""
     if saved is None:
-        state = judge_continuation(row.config, exited.total, row.judged_exit)
+        state = judge_continuation(row.config, exited.total, row.job.judged_exit)
     else:
         state = saved.continuation(exited.total, exited.record.returned_credits)
-    return replace(
-        row,
-        prior=JobUsage(exited.process.used_uj, exited.process.models),
-        models=(),
-        continuation=replace(state, judged_exit=row.judged_exit),
-    )
+    state = replace(state, judged_exit=row.job.judged_exit)
+    usage = JobUsage(exited.process.used_uj, exited.process.models)
+    return replace(row.with_job(row.job.for_resume(usage, state)), models=())
 
 
 def _restarted_sandbox(row: ProcessRow, exited: ExitedProcess, state: Path) -> ProcessRow:
@@ -354,20 +345,19 @@ def _exit_record(
 ) -> ExitedProcess:
     """Builds the exit record of a process lost in a daemon crash."""
     admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
-    entry = ProcessEntry(lease.number, row.config, admitted)
-    entry.placed = entry.started = True
-    entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
-    entry.attempts, entry.continuation = row.attempts, row.continuation
-    entry.results, entry.earned_credits = lease.results, lease.lease.rewards
-    entry.returned_credits, entry.stake_lost_credits = returned, lease.lease.stakes_lost
-    entry.prior, entry.models = row.prior, row.models
+    entry = ProcessEntry(lease.number, row.config, admitted, row.job)
+    entry.placed = True
+    entry.earnings.results = lease.results
+    entry.earnings.credits = lease.lease.rewards
+    entry.funds.returned_credits = returned
+    entry.earnings.stake_lost_credits = lease.lease.stakes_lost
+    entry.bill.models = row.models
     entry.sandboxes.closed = row.sandboxes
-    entry.request_credits = lease.lease.requests_paid
-    entry.inference_uj = lease.lease.host_burned
-    entry.inference_premium = lease.lease.host_premium
+    entry.bill.request_credits = lease.lease.requests_paid
+    entry.inference.run_uj = lease.lease.host_burned
+    entry.bill.host_premium_credits = lease.lease.host_premium
     meter = cast("Slot", _meter_from_lease(lease)) if slot is None else slot
     entry.registered_ns = meter.born_ns
-    entry.paused_by = row.paused_by
     began_s = row.taken_in_s if row.paused_vm is None else row.paused_vm.launched_s
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - began_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
@@ -376,8 +366,9 @@ def _exit_record(
         entry.exit_status = ExitStatus("killed", "kill_requested", row.kill_reason)
     entry.warnings = [warning] if warning else []
     if gpu is not None:
-        entry.gpu, entry.gpus = gpu, tuple(gpu.bill.cards.split(","))
-        entry.inference_uj -= gpu.paid_credits
+        entry.gpu = gpu
+        entry.cards.uuids = tuple(gpu.bill.cards.split(","))
+        entry.inference.run_uj -= gpu.paid_credits
         entry.warnings.append(
             "its GPU energy after the node's last record is unknown and was not billed"
         )

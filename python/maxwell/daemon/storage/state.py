@@ -28,7 +28,9 @@ from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_pr
 from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.daemon.storage.task_store import TaskStore
-from maxwell.engine.core.vm_status import Continuation
+from maxwell.engine.core.job import Continuation, Job
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.restart_policy import is_final_exit
 from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
@@ -48,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.database import Store
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.economy import PayoutHistorySource
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.market.double_entry import BalanceClass, Key
     from maxwell.market.ledger import Ledger
@@ -128,9 +130,38 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """Their usage since the latest restart, counted like `models`."""
 
     @property
-    def judged_exit(self) -> ExitStatus | None:
-        """How the job's command ended, if the process is its judge."""
-        return None if self.continuation is None else self.continuation.judged_exit
+    def job(self) -> Job:
+        """The stored part of the job's record. Rows are flat, and keep their released names."""
+        return Job(
+            folder=self.folder,
+            registered_s=self.taken_in_s,
+            restarts=self.restarts,
+            attempts=self.attempts,
+            prior=self.prior,
+            continuation=self.continuation,
+            paused_by=self.paused_by,
+            kill_reason=self.kill_reason,
+            last_ports=self.ports,
+            epoch=self.epoch,
+            replicates_usage=self.replicates_usage,
+        )
+
+    def with_job(self, job: Job) -> ProcessRow:
+        """Returns a copy of the row that stores `job`."""
+        return msgspec.structs.replace(
+            self,
+            folder=job.folder,
+            taken_in_s=job.registered_s,
+            restarts=job.restarts,
+            attempts=job.attempts,
+            prior=job.prior,
+            continuation=job.continuation,
+            paused_by=job.paused_by,
+            kill_reason=job.kill_reason,
+            ports=job.last_ports,
+            epoch=job.epoch,
+            replicates_usage=job.replicates_usage,
+        )
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -289,51 +320,50 @@ class PersistentState:
     def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
         """Stages a new or modified process for the next commit."""
         self._unsaved.pop(entry.number, None)
-        self.processes[entry.number] = self._row_of(entry, now_ns)
+        job = entry.job
+        if entry.exit_status is not None:
+            job = msgspec.structs.replace(job, prior=entry.bill.usage)
+        self.processes[entry.number] = self._row_of(entry, job, now_ns)
 
-    def save_for_judge(self, entry: ProcessEntry) -> Continuation:
-        """Stages a process that has `awaits_judge` set as a judge that has yet to start."""
+    def save_successor(self, entry: ProcessEntry, job: Job, *, now_ns: int) -> None:
+        """Stages, in place of an exited process, one that has yet to start with `job`."""
         self._unsaved.pop(entry.number, None)
-        state = entry.continuation
-        if entry.placed or state is None:
-            usage = total_record(entry.record(), entry.earlier_usage)
-            state = judge_continuation(entry.config, usage, entry.judged_exit or entry.exit_status)
-        self.processes[entry.number] = msgspec.structs.replace(
-            self._row_of(entry, entry.seen_ns),
-            continuation=state,
-            is_attached=False,
-            paused_vm=None,
-        )
-        return state
+        self.processes[entry.number] = self._row_of(entry, job, now_ns)
 
-    def _row_of(self, entry: ProcessEntry, now_ns: int) -> ProcessRow:
+    def save_for_judge(self, entry: ProcessEntry) -> Job:
+        """Stages the judge of a process that has `awaits_judge` set; returns the judge's `Job`."""
+        self._unsaved.pop(entry.number, None)
+        state = entry.job.continuation
+        if entry.placed or state is None:
+            usage = total_record(process_record(entry), entry.job.earlier_usage)
+            state = judge_continuation(
+                entry.config, usage, entry.job.judged_exit or entry.exit_status
+            )
+        job = entry.job.for_judge(entry.bill.usage, state)
+        row = self._row_of(entry, job, entry.seen_ns)
+        row = msgspec.structs.replace(row, is_attached=False, paused_vm=None)
+        self.processes[entry.number] = row
+        return job
+
+    def _row_of(self, entry: ProcessEntry, job: Job, now_ns: int) -> ProcessRow:
         config = entry.config
         if (wait_ns := config.start_after_ns - now_ns) > 0:
             config = msgspec.structs.replace(config, start_after_ns=wait_ns)
-        return ProcessRow(
+        row = ProcessRow(
             config=config,
             digest=entry.admitted.digest,
             admission_credits=entry.admitted.admission_credits,
-            folder=entry.folder,
-            restarts=entry.restarts,
-            attempts=entry.attempts,
-            taken_in_s=entry.registered_s,
+            folder=job.folder,
             due_s=self.store.clock.wall_s() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,
-            prior=entry.prior if entry.exit_status is None else entry.usage,
-            models=entry.worst_case if entry.exit_status is None else (),
+            models=entry.bill.worst_case if entry.exit_status is None else (),
             sandboxes=NO_SANDBOXES
             if entry.exit_status
             else entry.sandboxes.bill(is_worst_case=True),
-            replicates_usage=entry.replicates_usage,
-            continuation=entry.continuation,
-            ports=entry.last_ports,
-            is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
-            epoch=entry.epoch,
-            paused_by=entry.paused_by,
-            kill_reason=entry.kill_reason,
+            is_moved_vm=bool(job.epoch and entry.vm and entry.vm.checkpoint),
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )
+        return row.with_job(job)
 
     def save_process_later(
         self, entry: ProcessEntry, clock: RunClock, *, is_binding: bool = True
@@ -354,7 +384,7 @@ class PersistentState:
             return False
         if self._unrecorded:
             bills = {
-                number: (entry.models, entry.calls.reservations() if entry.calls else [])
+                number: (entry.bill.models, entry.calls.reservations() if entry.calls else [])
                 for number, entry in self._unrecorded.items()
             }
             record = RedoRecord(bills, *self._stage_dollar_limits(), self.call_events)
@@ -432,7 +462,7 @@ class PersistentState:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
             if entry.awaits_judge:
                 self.save_for_judge(entry)
-            elif entry.is_final_exit:
+            elif is_final_exit(entry):
                 self.ended[entry.number] = exited_process(entry)
                 self.delete_process(entry)
         if self._process_table.last_pid != self._boot.last_pid:
@@ -461,7 +491,13 @@ class PersistentState:
             return
         gpu = None if entry.gpu is None else entry.gpu.bill
         self.leases[pid] = LeaseRow(
-            entry.number, entry.slot_index, balance, entry.results, lease, gpu, entry.gpu_owed_uj
+            entry.number,
+            entry.slot_index,
+            balance,
+            entry.earnings.results,
+            lease,
+            gpu,
+            entry.bill.gpu_owed_uj,
         )
 
 

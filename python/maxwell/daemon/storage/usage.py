@@ -292,18 +292,18 @@ def final_usage(record: ProcessRecord) -> Used:
 def _current_counters(entry: ProcessEntry) -> Counters:
     """Returns an active process's cumulative usage."""
     slot = entry.slot
-    count, cost, unconfirmed = _billed(entry.models)
+    count, cost, unconfirmed = _billed(entry.bill.models)
     cpu_ns = 0 if slot is None else slot.cpu_ns
     return (
         entry.energy_uj,
-        entry.paid_credits,
-        entry.earned_credits,
-        entry.results,
+        entry.bill.paid_credits,
+        entry.earnings.credits,
+        entry.earnings.results,
         0,
         cpu_ns,
         count,
         cost,
-        entry.gpu_uj,
+        entry.bill.gpu_uj,
         unconfirmed,
     )
 

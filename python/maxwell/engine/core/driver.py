@@ -25,9 +25,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.gap_billing import CpuUsage
     from maxwell.engine.core.prepared_workload import PreparedWorkload
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
 
 REFUSALS: Final = {
@@ -168,7 +169,7 @@ class Driver(Subsystem, ABC):
         return False
 
     def on_pause_changed(self, entry: ProcessEntry) -> None:
-        """Reacts to `entry.is_paused_by_user`. Only a `suspendable` workload needs this."""
+        """Reacts to `entry.job.is_paused_by_user`. Only a `suspendable` workload needs this."""
         del entry
 
     def is_pause_applied(self, entry: ProcessEntry) -> bool:

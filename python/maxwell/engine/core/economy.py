@@ -169,7 +169,7 @@ class Economy:
             self.ledger.forget(entry.pid)
             raise
         self._subscribe(entry)
-        entry.rewards_open = self.accepts_reports(entry)
+        entry.earnings.rewards_open = self.accepts_reports(entry)
         return self.ledger.lease_balance(entry.pid)
 
     def has_income(self, account: str) -> bool:
@@ -233,10 +233,10 @@ class Economy:
         credits = 0
         for payout in payouts:
             credits += payout.credits
-            entry.results += 1
+            entry.earnings.results += 1
             if payout.worth is not None:
-                entry.bits_q32 += payout.worth.bits_q32
-        entry.earned_credits += credits
+                entry.earnings.bits_q32 += payout.worth.bits_q32
+        entry.earnings.credits += credits
         return credits
 
     def forget(self, pid: int) -> None:

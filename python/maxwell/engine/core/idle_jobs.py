@@ -76,4 +76,6 @@ class IdleJobs:
         ):
             return False  # It needs a top-up as soon as its account has credits, or a warning.
         is_stopping = entry.calls is not None and entry.calls.is_exhausted
-        return entry.is_steady and not (is_stopping or entry.revoking or self._has_timer(entry))
+        return entry.trend.is_steady and not (
+            is_stopping or entry.revoking or self._has_timer(entry)
+        )

@@ -51,8 +51,8 @@ class JobFunds:
         """The account's credits that top-ups must leave for pending processes."""
         self.account_credits: int | None = None
         """The account's balance at the latest top-up; None if it has an income or is remote."""
-        self.may_reserve_more = False
-        """Whether a remote job's account may extend its reservation once it can be asked."""
+        self.returned_credits = 0
+        """Credits refunded at exit: the remaining balance plus undelivered credits."""
         self.is_budget_announced = False
         """Whether a warning has named the default budget."""
         self.pause_reserve_credits = 0
@@ -66,7 +66,7 @@ class JobFunds:
         return (
             funds_uj
             if limit_uj is None
-            else max(0, min(funds_uj, limit_uj - self._entry.prior.used_uj))
+            else max(0, min(funds_uj, limit_uj - self._entry.job.prior.used_uj))
         )
 
     @property
@@ -78,14 +78,14 @@ class JobFunds:
     @property
     def initial_credits(self) -> int:
         """The funds that the job started with, even if the daemon has restarted since."""
-        if self._entry.continuation is None:
+        if self._entry.job.continuation is None:
             return self.full_credits
-        return min(self._entry.config.funds_uj, self.full_credits + self._entry.carried_uj)
+        return min(self._entry.config.funds_uj, self.full_credits + self._entry.job.carried_uj)
 
     @property
     def budget_used_uj(self) -> int:
         """The charges that count against the default budget."""
-        return self._entry.carried_uj + self._entry.local_uj
+        return self._entry.job.carried_uj + self._entry.bill.local_uj
 
     def is_low(self, slot: Slot) -> bool:
         """Returns whether `slot` shows that rent will soon use up the process's balance."""
@@ -151,7 +151,7 @@ class JobFunds:
             return None
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.outside_purse
         limit_uj -= self._entry.sandboxes.bill(is_worst_case=True).used_uj
-        return limit_uj - self._entry.prior.used_uj - self.received_credits(ledger) - calls_uj
+        return limit_uj - self._entry.job.prior.used_uj - self.received_credits(ledger) - calls_uj
 
     def refill_max(self, ledger: Ledger) -> int | None:
         """Returns the most credits that a top-up may add to the balance; None if unlimited."""
@@ -159,7 +159,9 @@ class JobFunds:
         budget_uj = self._entry.config.funding.budget_uj
         if room is None and budget_uj is not None:
             room = budget_uj - self.budget_used_uj - ledger.statement(self._entry.pid).balance
-            room += self._entry.gpu_owed_uj  # The budget covers this debt, but has not paid it yet.
+            room += (
+                self._entry.bill.gpu_owed_uj
+            )  # The budget covers this debt, but has not paid it yet.
         return None if room is None else max(0, room)
 
     def within_reservation(self, credits: int) -> int:
@@ -168,17 +170,18 @@ class JobFunds:
         A job that is paid from another node may use only what that node has reserved for it. While
         that node is silent, this one advances the rent, so that the job can wait.
         """
-        if (job := self._entry.owner) and (shared_uj := job.config.reserved_uj) is not None:
-            left = shared_uj - job.carried_uj - job.paid_credits - job.sandboxes.bill().paid_credits
+        if (owner := self._entry.owner) and (shared_uj := owner.config.reserved_uj) is not None:
+            left = shared_uj - owner.job.carried_uj - owner.bill.paid_credits
+            left -= owner.sandboxes.bill().paid_credits
             return min(credits, max(0, left))
         reserved_uj = self._entry.config.reserved_uj
         if reserved_uj is None:
             return credits
         calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.account_paid
-        reserved_uj -= self._entry.carried_uj if self._entry.judged_exit else 0
+        reserved_uj -= self._entry.job.carried_uj if self._entry.job.judged_exit else 0
         reserved_uj -= self._entry.sandboxes.bill().paid_credits
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
-        if self.may_reserve_more and (slot := self._entry.slot) and self.is_low(slot):
+        if self._entry.job.may_reserve_more and (slot := self._entry.slot) and self.is_low(slot):
             left = max(left, RENT_S_MIN * rent_per_second(slot.memory_bytes) - slot.purse)
         return min(credits, max(0, left))
 
@@ -218,7 +221,7 @@ class JobFunds:
             limits.append(balance + self.account_credits)
         keeps_reserve = entry.capabilities.graceful_stop and not self.pause_reserve_credits
         for limit_uj, used_uj in (
-            (entry.config.energy_max_uj, entry.usage.used_uj),
+            (entry.config.energy_max_uj, entry.bill.usage.used_uj),
             (funding.budget_uj, self.budget_used_uj),
         ):
             if limit_uj is not None:

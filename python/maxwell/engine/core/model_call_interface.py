@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process_state import ExitStatus
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.engine.handle import Gateway
     from maxwell.records.exit_causes import Cause

@@ -20,11 +20,15 @@ class OwnedSandboxes:
     Attributes:
         active: what each of them had used before it became the process's.
         closed: the bill of those that have ended or left.
+        are_awaited: whether the job has ended, and its exit is recorded once it has no sandboxes.
+        keep_disks: whether the job ended for lack of funds, so that their disks are kept.
     """
 
     def __init__(self) -> None:
         self.active: Final[dict[ProcessEntry, SandboxBill]] = {}
         self.closed = NO_SANDBOXES
+        self.are_awaited = False
+        self.keep_disks = False
 
     def add(self, sandbox: ProcessEntry) -> None:
         self.active[sandbox] = _bill_of(sandbox)
@@ -33,7 +37,7 @@ class OwnedSandboxes:
         self.closed = self.closed.plus(_bill_of(sandbox).plus(self.active.pop(sandbox), -1))
 
     def bill(self, *, is_worst_case: bool = False) -> SandboxBill:
-        """Returns the usage so far; see `ProcessEntry.worst_case`."""
+        """Returns the usage so far; see `ProcessBill.worst_case`."""
         bill = self.closed
         for sandbox, before in self.active.items():
             bill = bill.plus(_bill_of(sandbox, is_worst_case).plus(before, -1))
@@ -51,10 +55,10 @@ class OwnedSandboxes:
 
 def _bill_of(entry: ProcessEntry, is_worst_case: bool = False) -> SandboxBill:
     return SandboxBill(
-        local_uj=entry.local_uj,
+        local_uj=entry.bill.local_uj,
         energy_uj=entry.energy_uj,
-        paid_credits=entry.paid_credits,
-        request_credits=entry.request_credits,
+        paid_credits=entry.bill.paid_credits,
+        request_credits=entry.bill.request_credits,
         cpu_ns=0 if entry.slot is None else entry.slot.cpu_ns,
-        models=entry.worst_case if is_worst_case else entry.models,
+        models=entry.bill.worst_case if is_worst_case else entry.bill.models,
     )

@@ -40,7 +40,7 @@ class PendingJobs:
         for entry in list(self._processes.pending.values()):
             if entry.config.start_after_ns > now_ns:
                 self._next_start_ns = min(self._next_start_ns, entry.config.start_after_ns)
-            elif not (entry.is_queued or entry.awaits_resources):
+            elif not (entry.waits.for_batch_slot or entry.waits.for_resources):
                 yield entry
 
     @property

@@ -7,6 +7,8 @@ from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -55,6 +57,7 @@ class ProcessTable:
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
         self.capacity: Final = (slots.capacity - 1) // 2
+        self._has_started: set[ProcessEntry] = set()
         self._started: list[ProcessEntry] = []
         self._exited: list[ProcessEntry] = []
         self.last_pid = last_pid
@@ -146,18 +149,22 @@ class ProcessTable:
         else:
             entry.slot_index = self._next_slot
             self._next_slot += 1
-        self.set_lease_epoch(entry, entry.epoch)
+        self._write_lease_epoch(entry)
 
     def set_lease_epoch(self, entry: ProcessEntry, epoch: int) -> None:
         """Records the generation (epoch) of the node's cluster lease that a process runs under."""
-        entry.epoch = epoch
+        entry.job = replace(entry.job, epoch=epoch)
+        self._write_lease_epoch(entry)
+
+    def _write_lease_epoch(self, entry: ProcessEntry) -> None:
+        epoch = entry.job.epoch
         if epoch or entry.slot_index in self._leased:  # only cluster jobs have an epoch
             self._slots.set_epoch(entry.slot_index, epoch)
             (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
 
     def set_held(self, entry: ProcessEntry, *, is_held: bool) -> None:
         """Pauses a placed process as an expired cluster lease does, or lets it continue."""
-        self._slots.set_epoch(entry.slot_index, _NO_LEASE if is_held else entry.epoch)
+        self._slots.set_epoch(entry.slot_index, _NO_LEASE if is_held else entry.job.epoch)
         self._leased.add(entry.slot_index)
 
     def lease(self, epoch: int, until_ms: int) -> None:
@@ -186,8 +193,8 @@ class ProcessTable:
 
     def begin(self, entry: ProcessEntry) -> None:
         """Marks a process as started. Repeated calls have no effect."""
-        if not entry.started:
-            entry.started = True
+        if entry not in self._has_started:
+            self._has_started.add(entry)
             self._started.append(entry)
 
     def drain_started(self) -> list[ProcessEntry]:
@@ -208,6 +215,7 @@ class ProcessTable:
     def forget(self, entry: ProcessEntry) -> None:
         """Removes an exited process and frees its usage counters for reuse."""
         del self.known[entry.pid]
+        self._has_started.discard(entry)
         self._final_slots.pop(entry.pid, None)
         if self.by_number.get(entry.number) is entry:
             del self.by_number[entry.number]

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -54,11 +54,11 @@ def energy_exhausted(entry: ProcessEntry) -> ExitStatus | None:
     if limit_uj is None:
         return None
     reserve_uj = entry.funds.shutdown_reserve(limit_uj) if entry.capabilities.graceful_stop else 0
-    return _at_limit(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else None
+    return _at_limit(entry, limit_uj) if entry.bill.usage.used_uj >= limit_uj - reserve_uj else None
 
 
 def _at_limit(entry: ProcessEntry, limit_uj: int) -> ExitStatus:
-    used_uj = entry.usage.used_uj
+    used_uj = entry.bill.usage.used_uj
     text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
     if entry.capabilities.graceful_stop and used_uj < limit_uj:
         text += " (the rest is reserved for shutdown)"
@@ -161,7 +161,7 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     else:
         if calls is not None and status.outcome == "finished" and not status.exit_code:
             calls.on_success()
-        if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
+        if entry.limit_reached and (entry.config.restart == "always" or entry.job.replicates_usage):
             entry.warnings.append("it reached its lifetime limit and will not be restarted")
         return status
     return replace(limit, unsupported=status.unsupported)

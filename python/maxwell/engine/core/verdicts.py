@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
@@ -21,7 +21,7 @@ _INTERRUPTIONS: Final = {129: "SIGHUP", 130: "SIGINT", 137: "SIGKILL", 143: "SIG
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether a judge will continue a job that has ended with `status`."""
-    is_due = entry.config.judge and entry.judged_exit is None and entry.kill_reason is None
+    is_due = entry.config.judge and entry.job.judged_exit is None and entry.job.kill_reason is None
     return bool(is_due) and status.cause in _JUDGED_CAUSES
 
 
@@ -29,10 +29,10 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     """Returns the exit status of a job or of its judge, and sets `awaits_judge`."""
     if not entry.config.judge:
         return status
-    job = entry.judged_exit
+    job = entry.job.judged_exit
     if status.cause in (_JUDGED_CAUSES if job is None else {"node_shutdown"}):
-        if entry.kill_reason is not None:
-            return ExitStatus("killed", "kill_requested", entry.kill_reason)
+        if entry.job.kill_reason is not None:
+            return ExitStatus("killed", "kill_requested", entry.job.kill_reason)
         entry.awaits_judge = True
         return status
     if job is None or status.cause in _OUTSIDE_CAUSES:
@@ -42,7 +42,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         reason = f"its judge gave no verdict: {problem}"
         return ExitStatus("trapped", "judge_failed", reason, status.exit_code or None)
     if not status.exit_code:
-        entry.results += 1
+        entry.earnings.results += 1
         return ExitStatus("finished", "exited", "its judge accepted it", 0)
     if job.cause != "exited":
         return job

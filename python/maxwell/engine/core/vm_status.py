@@ -7,9 +7,6 @@ from typing import TYPE_CHECKING, Literal
 
 import msgspec
 
-from maxwell.engine.core.process_state import ExitStatus
-from maxwell.records.run_metrics import ProcessRecord
-
 if TYPE_CHECKING:
     from maxwell.vm.kept_disks import LiveDisk  # noqa: TC004 - `VmStatus` is never decoded
 
@@ -43,19 +40,3 @@ class VmStatus(msgspec.Struct, kw_only=True):
     @property
     def is_on_disk(self) -> bool:
         return self.state in {"suspended", "held"}
-
-
-class Continuation(msgspec.Struct, frozen=True, kw_only=True):
-    """The state that a VM carries over a restart of the daemon, or a job to its judge. Stored."""
-
-    usage: ProcessRecord
-    """The usage and charges in all earlier boots."""
-    balance_credits: int
-    backend: str = ""
-    is_emulated: bool = False
-    checkpoint: str = ""
-    """The name of the checkpoint's directory; empty if the VM had not started."""
-    checkpoint_bytes: int = 0
-    is_paused: bool = False
-    judged_exit: ExitStatus | None = None
-    """How the job's command ended, if its judge is what continues."""

@@ -61,7 +61,7 @@ class DirectScheduler:
         entry.funds.open(self._ledger)
         self.slot.fund(self._ledger.lease_balance(entry.pid))
         entry.placed, entry.cell = True, 0
-        entry.energy_basis = self._tariff.constant_basis
+        entry.bill.energy_basis = self._tariff.constant_basis
 
     # Scheduler.
 
@@ -170,7 +170,7 @@ class DirectScheduler:
         slot.charge(tariff.power_mw, cpu_ns, memory_bytes, now_ns)
         if tariff.is_measured:
             self._measured_uj += slot.energy_uj - before_uj
-        self.entry.energy_basis = tariff.basis(slot.energy_uj, self._measured_uj)
+        self.entry.bill.energy_basis = tariff.basis(slot.energy_uj, self._measured_uj)
         if tariff.is_due(now_ns):
             tariff.update(self._engine.energy.read(), now_ns)
         self._collect_tax()

@@ -35,8 +35,10 @@ class BatchQueue(Subsystem):
         self._queues: defaultdict[str, deque[ProcessEntry]] = defaultdict(deque)
         for entry in entries:
             if entry.config.parallel is not None:
-                entry.is_queued = entry.config.index > entry.config.parallel
-                (self._queues[entry.config.batch] if entry.is_queued else self._slots).append(entry)
+                entry.waits.for_batch_slot = entry.config.index > entry.config.parallel
+                (
+                    self._queues[entry.config.batch] if entry.waits.for_batch_slot else self._slots
+                ).append(entry)
 
     def poll(self) -> None:
         """Starts a queued job in place of each batch job that has exited."""
@@ -48,6 +50,6 @@ class BatchQueue(Subsystem):
             queue = self._queues[entry.config.batch]
             while entry.exit_status is not None and queue:
                 entry = self._slots[slot] = queue.popleft()
-                entry.is_queued = False
+                entry.waits.for_batch_slot = False
                 if entry.exit_status is None and entry.config.start_after_ns <= now_ns:
                     self._place(entry)

@@ -57,14 +57,16 @@ class _Bidder:
 
     def add(self, entry: ProcessEntry, counted: _Counted) -> None:
         """Adds the usage of a process beyond `counted`, and updates that."""
-        self.entries[entry.number], entry.quality = entry, self.quality
+        self.entries[entry.number] = entry
+        entry.bid.quality = self.quality
         local_uj = max(counted.local_uj, entry.energy_uj)
-        self._bits_q32 += entry.bits_q32 - counted.bits_q32
+        self._bits_q32 += entry.earnings.bits_q32 - counted.bits_q32
         self._local_uj += local_uj - counted.local_uj
-        counted.bits_q32, counted.local_uj = entry.bits_q32, local_uj
-        if (model_uj := entry.model_uj) <= counted.model_uj:
+        counted.bits_q32 = entry.earnings.bits_q32
+        counted.local_uj = local_uj
+        if (model_uj := entry.bill.model_uj) <= counted.model_uj:
             return
-        calls = max(counted.calls, sum(model.calls for model in entry.models))
+        calls = max(counted.calls, sum(model.calls for model in entry.bill.models))
         if entry.exit_status is None:
             self.callers.add(entry.number)
         self._calls = CallUsage(

@@ -126,21 +126,21 @@ class GpuAssignment(Subsystem):
         if not entry.config.gpus or entry.number in self._holders:
             return True
         self._queue.setdefault(entry.number, entry)
-        entry.gpu_wait = f"waiting for {gpus_text(entry.config.gpus)}, behind earlier jobs"
+        entry.waits.for_gpus = f"waiting for {gpus_text(entry.config.gpus)}, behind earlier jobs"
         if self.first() is not entry:
             return False
         if (inventory := self.monitor.inventory) is None:
-            entry.gpu_wait = "waiting for the NVIDIA driver to list the GPUs"
+            entry.waits.for_gpus = "waiting for the NVIDIA driver to list the GPUs"
             return False
         try:
             self.check(entry.config)
         except ConfigError:
             self.forget(entry)
-            if self._is_run or entry.epoch:
+            if self._is_run or entry.job.epoch:
                 raise
             self._parked[entry.number] = entry
             causes = self._causes(inventory) or f"this node has {len(inventory.usable)}"
-            entry.gpu_wait = f"waiting for {gpus_text(entry.config.gpus)}: {causes}"
+            entry.waits.for_gpus = f"waiting for {gpus_text(entry.config.gpus)}: {causes}"
             return False
         return self._assign(entry, self._usable(inventory))
 
@@ -148,7 +148,7 @@ class GpuAssignment(Subsystem):
         """Blocks until a standalone command has its cards; see `acquire`."""
         while not self.acquire(entry):
             if is_cancelled():
-                raise ConfigError(f"cancelled while {entry.gpu_wait}")
+                raise ConfigError(f"cancelled while {entry.waits.for_gpus}")
             self._engine.clock.source.sleep(POLL_NS / NS_PER_S)
         self._measure(())
 
@@ -162,7 +162,9 @@ class GpuAssignment(Subsystem):
         )
         if not uuids:
             if len(ready) < count <= len(free):
-                entry.gpu_wait = f"waiting for the idle power of {gpus_text(count)} to be measured"
+                entry.waits.for_gpus = (
+                    f"waiting for the idle power of {gpus_text(count)} to be measured"
+                )
             else:
                 self._report_wait(entry, len(cards) - len(free), len(cards))
             return False
@@ -170,18 +172,20 @@ class GpuAssignment(Subsystem):
             self.monitor.watch(uuid)
         self._measure(self._candidates - {*uuids})
         self._holders[entry.number] = self._queue.pop(entry.number)
-        entry.gpus, entry.gpu_locks, entry.gpu_wait = uuids, self._locks.descriptors(uuids), ""
-        entry.gpu_minors = tuple(n for uuid in uuids if (n := cards[uuid].minor) is not None)
+        entry.cards.uuids = uuids
+        entry.cards.locks = self._locks.descriptors(uuids)
+        entry.waits.for_gpus = ""
+        entry.cards.minors = tuple(n for uuid in uuids if (n := cards[uuid].minor) is not None)
         return True
 
     def _report_wait(self, entry: ProcessEntry, held: int, total: int) -> None:
         why = f"other jobs hold {held} of {total}"
         if total - held >= entry.config.gpus:
             why = "a job of another run or node is ahead of it"
-        entry.gpu_wait = f"waiting for {gpus_text(entry.config.gpus)}: {why}"
+        entry.waits.for_gpus = f"waiting for {gpus_text(entry.config.gpus)}: {why}"
         if not self._has_announced_wait:
             self._has_announced_wait = True
-            self._engine.journal.on_notice(f"{entry.name}: {entry.gpu_wait}")
+            self._engine.journal.on_notice(f"{entry.name}: {entry.waits.for_gpus}")
 
     def _ready(self, free: list[str], count: int) -> list[str]:
         """Returns the measured cards. Those that other programs use are a last resort."""
@@ -222,14 +226,15 @@ class GpuAssignment(Subsystem):
         """Takes a job out of the queue, and releases its cards."""
         if not entry.config.gpus:
             return
-        entry.gpu_wait = ""
+        entry.waits.for_gpus = ""
         self._parked.pop(entry.number, None)
         self._queue.pop(entry.number, None)
         if self._holders.pop(entry.number, None) is not None:
-            self._locks.release(entry.gpus)
-            for uuid in entry.gpus:
+            self._locks.release(entry.cards.uuids)
+            for uuid in entry.cards.uuids:
                 self.monitor.unwatch(uuid)
-            entry.gpus, entry.gpu_locks = entry.gpus if entry.placed else (), ()
+            entry.cards.uuids = entry.cards.uuids if entry.placed else ()
+            entry.cards.locks = ()
         if not self._queue:
             self._measure(())
             self._locks.end_turn(self._engine.clock.source.monotonic_ns())

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.job_funds import COSTLY_SHUTDOWN_DIVISOR, LOW_BALANCE_RENT_S
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.gpu_usage import PJ_PER_UJ, CardUsage
@@ -92,12 +92,16 @@ class GpuBilling(Subsystem):
 
     def open(self, entry: ProcessEntry) -> None:
         """Starts billing the cards of a command that is about to execute."""
-        if not entry.gpus or entry.gpu is not None:
+        if not entry.cards.uuids or entry.gpu is not None:
             return
-        cards = [CardUsage(self._monitor.reading(one), self._limit_mw(one)) for one in entry.gpus]
+        cards = [
+            CardUsage(self._monitor.reading(one), self._limit_mw(one)) for one in entry.cards.uuids
+        ]
         limit_mw = sum(card.limit_mw for card in cards)
         entry.funds.shutdown_credits = reserve_uj = limit_mw * STOP_DELAY_NS // PJ_PER_UJ
-        entry.gpu = GpuCharges(GpuBill(cards=",".join(entry.gpus), reserve_uj=reserve_uj), limit_mw)
+        entry.gpu = GpuCharges(
+            GpuBill(cards=",".join(entry.cards.uuids), reserve_uj=reserve_uj), limit_mw
+        )
         job = self._jobs[entry.pid] = _Job(entry, entry.gpu, cards, deque())
         funds_uj = entry.config.energy_max_uj or (
             0 if entry.config.funding.is_refilled else entry.funds.full_credits
@@ -150,7 +154,9 @@ class GpuBilling(Subsystem):
             return
         now_ns = charges.exited_ns or self._engine.clock.source.monotonic_ns()
         for card in cards:
-            card.update(self._monitor.reading(card.reading.uuid), entry.supervisor_pid, now_ns)
+            card.update(
+                self._monitor.reading(card.reading.uuid), entry.launch.supervisor_pid, now_ns
+            )
             if is_last:  # A cell ended the job, so there is no time for another reading.
                 card.extrapolate(now_ns)
             for text in card.warnings():
@@ -240,7 +246,7 @@ class GpuBilling(Subsystem):
         charges.is_throttled = can_repay and charges.owed_uj > sum(debits)
         if entry.funds.pause_reserve_credits:
             # Pause early enough that the readings still to come leave something for the pause.
-            early = min(2 * reserve_uj, (entry.local_uj + left) // COSTLY_SHUTDOWN_DIVISOR)
+            early = min(2 * reserve_uj, (entry.bill.local_uj + left) // COSTLY_SHUTDOWN_DIVISOR)
             charges.is_throttled |= left <= max(early, entry.funds.pause_reserve_credits)
         if charges.cut_off is not None:
             return

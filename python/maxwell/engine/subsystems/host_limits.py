@@ -56,9 +56,9 @@ class HostLimits(Subsystem):
         if not (entry.capabilities.tasks and self._commands):
             return ""
         for refused, _ in self._refused.values():
-            return refused.shortage
-        if self._retried is not None and self._retried.shortage:
-            return self._retried.shortage  # Jobs start in order.
+            return refused.waits.shortage
+        if self._retried is not None and self._retried.waits.shortage:
+            return self._retried.waits.shortage  # Jobs start in order.
         ports = len(entry.config.publish)  # They are bound at placement, with one more socket.
         return host_shortage(
             descriptors=COMMAND_DESCRIPTORS * (1 + len(self._unlaunched)) + ports + bool(ports),
@@ -96,7 +96,7 @@ class HostLimits(Subsystem):
             self._retried = None
         if self._lone_attempts[entry.pid] >= LONE_ATTEMPTS_MAX:
             return False
-        entry.shortage = REFUSALS[code]
+        entry.waits.shortage = REFUSALS[code]
         self._refused[entry.pid] = entry, retry
         return True
 
@@ -108,7 +108,7 @@ class HostLimits(Subsystem):
         """Stops counting the jobs that have finished starting, and repeats one refused start."""
         now_ns = self._engine.clock.elapsed_ns
         for entry in list(self._starting.values()):
-            if entry.is_scheduled and now_ns - (entry.launched_ns or 0) >= STARTUP_NS:
+            if entry.is_scheduled and now_ns - (entry.launch.launched_ns or 0) >= STARTUP_NS:
                 self._end_startup(entry)
         if self._retried is not None and self._retried.is_scheduled:
             self._retried, self._retry_at_ns = None, 0

@@ -126,8 +126,8 @@ class InferenceBill:
         Returns the fee to charge.
         """
         fee = self.fee(event)
-        entry.claims_refused += 1
-        entry.inference_premium += fee
+        entry.inference.claims_refused += 1
+        entry.bill.host_premium_credits += fee
         deliveries = self._unknown_deliveries.setdefault(entry.pid, _UnknownDeliveries())
         deliveries.count += 1
         deliveries.unlogged += 1
@@ -191,10 +191,10 @@ class InferenceBill:
             entry.pid, event.credits, burned=burned, premium=charged - burned
         )
         self.charged_uj += energy_uj
-        entry.inference_uj += call.run_uj
-        entry.proof_uj += call.proof_uj
-        entry.inference_uncollected_uj += energy_uj - burned
-        entry.inference_premium += charged - burned
+        entry.inference.run_uj += call.run_uj
+        entry.inference.proof_uj += call.proof_uj
+        entry.inference.uncollected_uj += energy_uj - burned
+        entry.bill.host_premium_credits += charged - burned
         return charged, energy_uj - burned
 
     def log_call(

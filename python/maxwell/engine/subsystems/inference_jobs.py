@@ -497,8 +497,8 @@ class InferenceSubsystem(Subsystem):
     def _complete_inference(self, call: InferenceCall, proof: bytes) -> None:
         assert call.signed is not None
         entry = call.entry
-        entry.inferences += call.batch
-        entry.macs += call.macs
+        entry.inference.count += call.batch
+        entry.inference.macs += call.macs
         data = pack_response(output=call.output, claim=call.signed.encode(), proof=proof)
         self._settle_call(call, data=data)
 
@@ -515,9 +515,9 @@ class InferenceSubsystem(Subsystem):
             self._fail(call, error.code, error.message)
             return
         claim = payment.claim
-        entry.results += 1
-        entry.claims_paid += 1
-        entry.earned_credits += payment.credits
+        entry.earnings.results += 1
+        entry.inference.claims_paid += 1
+        entry.earnings.credits += payment.credits
         small = len(call.output) <= OUTPUT_EVENT_BYTES_MAX
         self._journal.event(
             "inference_paid",
@@ -558,7 +558,7 @@ class InferenceSubsystem(Subsystem):
     def _fail(self, call: InferenceCall, code: str, reason: str) -> None:
         entry, issued = call.entry, call.issued
         if call.event.call == "deliver":
-            entry.claims_refused += 1
+            entry.inference.claims_refused += 1
             if issued is not None:
                 issued.is_checked = False
             reward = issued.reward if issued else ""

@@ -12,6 +12,8 @@ import socket
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from maxwell.engine.core.host_ports import listen_on, listen_on_free_port
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.guest_api.peer_identity import CREDENTIALS
@@ -75,7 +77,8 @@ class JobListeners(Subsystem):
                 self.proxies = self.proxies or ProxyLinks(self._epoll)
             except OSError as error:
                 raise ConfigError(f"allow_hosts: failed to open a socket: {error}") from error
-            self.proxies.jobs[entry.pid], entry.proxy_link = entry, self.proxies.address
+            self.proxies.jobs[entry.pid] = entry
+            entry.endpoints.proxy_link = self.proxies.address
         if entry.config.publish:
             try:
                 self._publish(entry)
@@ -85,7 +88,7 @@ class JobListeners(Subsystem):
         if entry.config.confine and self._directory is not None:
             with suppress(OSError):  # Jobs still run if a cleaner has removed the directory.
                 if self._directory.lstat().st_uid == os.geteuid():
-                    entry.exec_socket = str(self._directory / f"exec-{entry.pid}")
+                    entry.endpoints.exec_socket = str(self._directory / f"exec-{entry.pid}")
 
     def _publish(self, entry: ProcessEntry) -> None:
         name = f"maxwell-ports-{os.urandom(8).hex()}"
@@ -101,9 +104,11 @@ class JobListeners(Subsystem):
             self._epoll.register(source, select.EPOLLIN)
             on_error.pop_all()
         self._by_pid[entry.pid] = self._by_source[source.fileno()] = _Published(source, listeners)
-        entry.port_source = name
-        entry.ports = {port: listener.getsockname()[1] for port, listener in listeners.items()}
-        entry.last_ports = entry.ports
+        entry.endpoints.port_source = name
+        entry.endpoints.ports = {
+            port: listener.getsockname()[1] for port, listener in listeners.items()
+        }
+        entry.job = replace(entry.job, last_ports=entry.endpoints.ports)
 
     def _listen(self, entry: ProcessEntry, mapping: PortMapping) -> socket.socket:
         if mapping.fixed_port and not entry.config.is_tenant:
@@ -114,12 +119,12 @@ class JobListeners(Subsystem):
                     raise
                 # A failed start would discard the VM's memory.
                 entry.warnings.append(f"{error.message}; the VM resumed on another port")
-        return listen_on_free_port(self._engine.config, entry.last_ports.get(mapping.port))
+        return listen_on_free_port(self._engine.config, entry.job.last_ports.get(mapping.port))
 
     def announce(self, entry: ProcessEntry) -> None:
         """Logs the ports of a job that is starting, and shows them to the user of a run."""
         journal, now_ns = self._engine.journal, self._engine.clock.elapsed_ns
-        for port, host_port in entry.ports.items():
+        for port, host_port in entry.endpoints.ports.items():
             journal.event("published", now_ns, process=entry.name, port=port, host_port=host_port)
             journal.flush()
             journal.on_notice(published_text(entry.name, port, host_port))
@@ -144,10 +149,12 @@ class JobListeners(Subsystem):
         """Frees a job's ports and removes its exec socket."""
         if self.proxies:
             self.proxies.jobs.pop(entry.pid, None)
-        if entry.exec_socket:
+        if entry.endpoints.exec_socket:
             with suppress(OSError):
-                os.unlink(entry.exec_socket)
-        entry.exec_socket, entry.port_source, entry.ports = "", "", {}
+                os.unlink(entry.endpoints.exec_socket)
+        entry.endpoints.exec_socket = ""
+        entry.endpoints.port_source = ""
+        entry.endpoints.ports = {}
         if (published := self._by_pid.pop(entry.pid, None)) is not None:
             self._unpublish(published)
 

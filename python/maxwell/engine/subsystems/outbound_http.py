@@ -158,8 +158,8 @@ class OutboundSubsystem(Subsystem):
 
     def _settle(self, pending: _PendingRequest, price: int) -> int:
         entry = pending.entry
-        entry.requests += pending.handle is not None
-        entry.request_credits += price
+        entry.bill.requests += pending.handle is not None
+        entry.bill.request_credits += price
         reserved = pending.event.credits
         self._engine.economy.ledger.settle_request(entry.pid, reserved, price)
         return reserved - price

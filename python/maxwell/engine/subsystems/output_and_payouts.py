@@ -84,8 +84,8 @@ class ResultSubsystem(Subsystem):
         for entry in self._processes:
             for message in self._engine.economy.close_questions(entry.pid):
                 self._engine.send(entry, message)
-            if entry.rewards_open and not self._engine.economy.accepts_reports(entry):
-                entry.rewards_open = False
+            if entry.earnings.rewards_open and not self._engine.economy.accepts_reports(entry):
+                entry.earnings.rewards_open = False
                 self._engine.send(entry, {"op": "rewards", "pid": entry.pid, "open": False})
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:

@@ -182,7 +182,7 @@ class PredictionSubsystem(Subsystem):
                 credits += result.score.paid_credits
                 self._record_claim(entry, result, now_ns)
             else:
-                entry.beliefs_refused += 1
+                entry.predictions.beliefs_refused += 1
                 self._journal.event(
                     "refused_belief",
                     now_ns,
@@ -197,7 +197,7 @@ class PredictionSubsystem(Subsystem):
 
     def _on_rejected(self, entry: ProcessEntry, event: PredictionsRejected, now_ns: int) -> None:
         """Counts and logs predictions that the kernel rejected."""
-        entry.beliefs_refused += event.count
+        entry.predictions.beliefs_refused += event.count
         self._journal.event(
             "refused_belief",
             now_ns,
@@ -233,8 +233,8 @@ def _score_fields(score: Score) -> dict[str, object]:
 
 
 def _record_score(entry: ProcessEntry, score: Score, *, believed: int) -> None:
-    entry.beliefs += believed
-    entry.bits_q32 += score.bits
-    entry.stake_lost_credits += score.lost_credits
-    entry.information_credits += score.paid_credits
-    entry.earned_credits += score.paid_credits
+    entry.predictions.beliefs += believed
+    entry.earnings.bits_q32 += score.bits
+    entry.earnings.stake_lost_credits += score.lost_credits
+    entry.predictions.information_credits += score.paid_credits
+    entry.earnings.credits += score.paid_credits

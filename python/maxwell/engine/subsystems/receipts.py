@@ -244,43 +244,48 @@ def receipt_values(
     slot: Slot, statement: ProcessStatement, reading: NodeReading, entry: ProcessEntry
 ) -> dict[int, dict[int, int | str]]:
     """Returns a receipt's values, keyed and ordered as in `maxwell.receipts.fields`."""
-    basis = entry.energy_basis
+    basis = entry.bill.energy_basis
     if basis is None:
         provenance, error, whole = reading.provenance, reading.interval_uj, reading.metered_uj
     else:
         provenance, error, whole = basis.provenance, basis.interval_ppm, PPM
-    interval = -(-(slot.energy_uj + entry.host_uj) * error // whole) if whole else 0
+    interval = -(-(slot.energy_uj + entry.inference.total_uj) * error // whole) if whole else 0
     interval += 0 if entry.gpu is None else entry.gpu.bill.interval_uj
     values: dict[int, dict[int, int | str]] = {
-        METERS.key: usage_section(slot, entry.results),
+        METERS.key: usage_section(slot, entry.earnings.results),
         CREDITS.key: credits_section(slot, statement),
         ENERGY.key: {
-            1: slot.energy_uj + entry.host_uj + entry.gpu_uj - entry.gpu_owed_uj,
-            2: slot.uncollected_uj + entry.host_uncollected_uj,
+            1: slot.energy_uj
+            + entry.inference.total_uj
+            + entry.bill.gpu_uj
+            - entry.bill.gpu_owed_uj,
+            2: slot.uncollected_uj + entry.bill.host_uncollected_uj,
             3: interval,
             4: provenance,
         },
         PRICES.key: {1: slot.bid_ppm, 2: slot.price_ppm},
         ERASURE.key: erasure_section(slot),
         INFORMATION.key: {
-            1: max(0, entry.bits_q32),
-            2: max(0, -entry.bits_q32),
-            3: entry.beliefs,
-            4: entry.beliefs_refused,
-            5: entry.information_credits,
+            1: max(0, entry.earnings.bits_q32),
+            2: max(0, -entry.earnings.bits_q32),
+            3: entry.predictions.beliefs,
+            4: entry.predictions.beliefs_refused,
+            5: entry.predictions.information_credits,
         },
-        OUTBOUND.key: {1: entry.requests},
+        OUTBOUND.key: {1: entry.bill.requests},
         INFERENCE.key: {
-            1: entry.inferences,
-            2: entry.macs,
-            3: entry.inference_uj,
-            4: entry.proof_uj,
-            5: entry.claims_paid,
-            6: entry.claims_refused,
+            1: entry.inference.count,
+            2: entry.inference.macs,
+            3: entry.inference.run_uj,
+            4: entry.inference.proof_uj,
+            5: entry.inference.claims_paid,
+            6: entry.inference.claims_refused,
         },
     }
-    if entry.replies is not None:
-        values[REPLIES.key] = {f.key: getattr(entry.replies, f.name) for f in REPLIES.fields}
+    if entry.inference.replies is not None:
+        values[REPLIES.key] = {
+            f.key: getattr(entry.inference.replies, f.name) for f in REPLIES.fields
+        }
     if entry.gpu is not None:
         values[GPU.key] = gpu_section(entry.gpu.bill)
     return values

@@ -250,12 +250,14 @@ class ReplyOrders:
         paid = self._orders.pay(entry.pid, pending.signed, verified=verified, epoch=epoch).credits
         del self._committed[entry.pid]
         self._ledger.settle_request(entry.pid, terms.options.stake_credits, 0)
-        entry.results += 1
-        entry.claims_paid += 1
-        entry.earned_credits += paid
+        entry.earnings.results += 1
+        entry.inference.claims_paid += 1
+        entry.earnings.credits += paid
         probability_ppm = terms.options.audit_probability_ppm
         verification = "proved" if is_proved else "audited"
-        entry.replies = count_reply(entry.replies, verification, probability_ppm)
+        entry.inference.replies = count_reply(
+            entry.inference.replies, verification, probability_ppm
+        )
         stored, prompt = terms.model.stored, terms.request.prompt
         has_ended = pending.reply[-1] in stored.architecture.end_tokens
         text_tokens = pending.reply[:-1] if has_ended else pending.reply
@@ -292,8 +294,8 @@ class ReplyOrders:
         entry, probability_ppm = pending.entry, pending.terms.options.audit_probability_ppm
         self._ledger.settle_request(pid, stake, 0)
         self._ledger.forfeit(pid, pending.issued.sponsor, stake)
-        entry.stake_lost_credits += stake
-        entry.replies = count_reply(entry.replies, "failed", probability_ppm)
+        entry.earnings.stake_lost_credits += stake
+        entry.inference.replies = count_reply(entry.inference.replies, "failed", probability_ppm)
         self._log("stake_forfeited", pending, lost_credits=stake, why=reason)
 
     def _log(self, event: str, pending: _Commitment, **fields: object) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import NO_ENERGY
+from maxwell.engine.core.process_reports import process_view
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.records.status_snapshot import NodeView
 
@@ -110,7 +111,7 @@ class StatsSampler(Subsystem):
         split = self._energy.split(self._energy.read(), self._processes.processes_uj)
         self.metered_uj = split.metered
         self._update_power(split.metered)
-        views = tuple(entry.view() for entry in self._processes.by_name.values())
+        views = tuple(process_view(entry) for entry in self._processes.by_name.values())
         engine.journal.view(
             NodeView(
                 elapsed_ns=clock.run_ns,

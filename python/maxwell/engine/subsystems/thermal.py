@@ -289,7 +289,7 @@ class ThermalSubsystem(Subsystem):
         processes, is_changed = self._processes(), quota_ppm != self._quota_ppm
         self._quota_ppm = quota_ppm
         for entry in processes if is_changed else map(processes.known.__getitem__, slots):
-            entry.thermal_quota_ppm = quota_ppm
+            entry.bid.thermal_quota_ppm = quota_ppm
 
     def view(self) -> HeatView:
         """Returns the thermal metrics for the live table and Prometheus."""

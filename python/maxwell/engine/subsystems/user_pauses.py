@@ -1,6 +1,6 @@
 """Carries out `maxwell pause` and `maxwell resume`.
 
-A request sets `ProcessEntry.paused_by`, which placement, `PauseReserves` and the VM driver
+A request sets `Job.paused_by`, which placement, `PauseReserves` and the VM driver
 obey. This module waits for the effect, and undoes a pause that fails.
 """
 
@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from msgspec.structs import replace
 
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.process_state import PAUSED_STATE
@@ -90,7 +92,7 @@ class UserPauses(Subsystem):
         self._advance(entry, queue)
 
     def is_resuming(self, entry: ProcessEntry) -> bool:
-        return entry in self._queues and not entry.is_paused_by_user
+        return entry in self._queues and not entry.job.is_paused_by_user
 
     def poll(self) -> None:
         for entry, queue in list(self._queues.items()):
@@ -99,7 +101,8 @@ class UserPauses(Subsystem):
     def before_exit(self, entry: ProcessEntry) -> None:
         """Keeps an unfinished pause, which is about to fail, from applying to the next attempt."""
         if (queue := self._queues.get(entry)) is not None and queue.is_tentative:
-            entry.paused_by, queue.is_tentative = None, False
+            entry.job = replace(entry.job, paused_by=None)
+            queue.is_tentative = False
 
     def _advance(self, entry: ProcessEntry, queue: _Queue) -> None:
         while queue.requests:
@@ -143,22 +146,22 @@ class UserPauses(Subsystem):
     def _begin(self, entry: ProcessEntry, queue: _Queue) -> None:
         action, _, role = queue.requests[0]
         if action == "resume":
-            if (entry.paused_by, role) == ("owner", "holder"):
+            if (entry.job.paused_by, role) == ("owner", "holder"):
                 raise GrantError(
                     f"cannot resume process {entry.name!r}: the node's owner has paused it",
                     hint="ask the owner, or run this with MAXWELL_GRANT unset",
                 )
             self._check_resumable(entry)
-            if entry.is_paused_by_user:
+            if entry.job.is_paused_by_user:
                 self.before_resume(entry)
                 self._set(entry, None)
                 self._announce("resumed", entry)
-        elif entry.paused_by not in {role, "owner"}:
-            queue.is_tentative = not entry.is_paused_by_user
+        elif entry.job.paused_by not in {role, "owner"}:
+            queue.is_tentative = not entry.job.is_paused_by_user
             self._set(entry, role)
 
     def _set(self, entry: ProcessEntry, paused_by: Role | None) -> None:
-        entry.paused_by = paused_by
+        entry.job = replace(entry.job, paused_by=paused_by)
         self._urgent_until_ns = self._engine.clock.elapsed_ns + EPOCH_NS
         if entry.placed:
             self._reserves.update(entry)
@@ -177,7 +180,7 @@ class UserPauses(Subsystem):
         if not self._engine.driver_of(entry.config).is_pause_applied(entry):
             return False
         slot = self._engine.settle(entry)
-        if (slot.state == PAUSED_STATE) != entry.is_paused_by_user:
+        if (slot.state == PAUSED_STATE) != entry.job.is_paused_by_user:
             return False
         entry.update_meter(self._engine.clock.elapsed_ns, slot)
         return True
@@ -186,7 +189,9 @@ class UserPauses(Subsystem):
         """Raises an error that names the remedy if something else keeps a job from running."""
         if not (entry.placed and entry.is_scheduled) or entry.is_stopping:
             return
-        then = f", then run `maxwell resume {entry.name}` again" if entry.is_paused_by_user else ""
+        then = (
+            f", then run `maxwell resume {entry.name}` again" if entry.job.is_paused_by_user else ""
+        )
         if entry.calls is not None and (notice := entry.calls.hold.notice):
             raise _refusal(entry, "resume", f"it is {notice}{then}")
         if 0 < (entry.config.bid_ppm or 0) < self._engine.config.reserve_ppm:

@@ -193,7 +193,7 @@ def _confinement(command: Command) -> Confinement:
 
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
     """Starts the command, polls the engine until it exits, and returns the run record."""
-    from maxwell.engine.core.process_state import ExitStatus
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.executor.exit_status import orphan_warning
     from maxwell.runner.run_record import finish_run
 

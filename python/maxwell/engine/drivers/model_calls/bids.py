@@ -51,31 +51,31 @@ class CallBids:
     @property
     def bid_ppm(self) -> int:
         entry, reserve_ppm, balance = self._entry, self._reserve_ppm, self._balance
-        if (bid_ppm := entry.current_bid_ppm) is None:
+        if (bid_ppm := entry.bid.explicit_ppm) is None:
             funds = min(entry.funds.full_credits, FUNDS_UJ_DEFAULT)
             is_fixed = entry.capabilities.needs_cell and not entry.config.funding.is_refilled
             if is_fixed and balance * _SAVING_DIVISOR < funds:
                 return reserve_ppm
-            credits = entry.opening_bid_credits
-            bid_ppm = entry.current_urgency_millis * credits * 1_000 // entry.horizon_uj
+            credits = entry.bid.opening_credits
+            bid_ppm = entry.bid.urgency_millis * credits * 1_000 // entry.bid.horizon_uj
         affordable_ppm = reserve_ppm + balance * PPM // (_BALANCE_DIVISOR * TURN_UJ)
         return max(reserve_ppm, min(bid_ppm, affordable_ppm, _BID_CAP_FACTOR * reserve_ppm))
 
     @property
     def quality_ppm(self) -> int:
-        return self._entry.quality_ppm
+        return self._entry.bid.quality_ppm
 
     def pay_premium(self, credits: int) -> int:
         credits = min(credits, self._balance // _BALANCE_DIVISOR)
         if credits and not self._entry.capabilities.needs_cell:
             self._ledger.pay_premium(self._entry.pid, credits)
-            self._entry.inference_premium += credits
+            self._entry.bill.host_premium_credits += credits
         elif credits:
             self._energy.pay_premium(credits)
         return credits
 
     def on_wait(self, limit_text: str) -> None:
-        self._entry.call_wait = limit_text and f"waiting for {limit_text}"
+        self._entry.call_status.wait = limit_text and f"waiting for {limit_text}"
         self._on_change()
 
     @property

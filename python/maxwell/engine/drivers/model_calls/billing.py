@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import has_daily_limit, out_of_funds
 from maxwell.engine.drivers.model_calls.bids import CallBids
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
@@ -151,10 +151,12 @@ class ModelCalls(PurseOwner):
             conversation_spend_max_microusd=config.conversation_spend_max_microusd,
             refuses_loops=config.on_loop == "refuse",
         )
-        saved, prior = entry.conversations or self.gateway.conversations, total(entry.prior.models)
+        saved = entry.job.conversations or self.gateway.conversations
+        prior = total(entry.job.prior.models)
         if not saved.start_id:
             saved.last_number = max(saved.last_number, prior.calls + prior.refused + prior.retries)
-        self.gateway.conversations = entry.conversations = saved
+        self.gateway.conversations = saved
+        entry.job = msgspec.structs.replace(entry.job, conversations=saved)
         if config.is_key or config.is_tenant:
             self.gateway.object_owner = context.usage_store.object_owner(config)
         self.refusal: RefusedCall | None = None
@@ -182,7 +184,7 @@ class ModelCalls(PurseOwner):
     @property
     def committed_microusd(self) -> int:
         """The dollars that calls have spent or reserved."""
-        billed = sum(model.cost_microusd for model in self._entry.models)
+        billed = sum(model.cost_microusd for model in self._entry.bill.models)
         return self.dollars.reserved + max(self.dollars.spent, billed)
 
     @property
@@ -292,7 +294,7 @@ class ModelCalls(PurseOwner):
         if self._has_stale_queues and not (calls.is_waiting or calls.in_flight):
             self._join_queues()
         if entry.config.deadline_ns is not None or context.mode != "node":
-            is_held = bool(calls.is_waiting or entry.call_wait) and not calls.in_flight
+            is_held = bool(calls.is_waiting or entry.call_status.wait) and not calls.in_flight
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
 
     def on_silence(self, model: str, silent_s: int) -> None:
@@ -357,7 +359,7 @@ class ModelCalls(PurseOwner):
 
     def worst_case(self) -> tuple[ModelBill, ...]:
         """Returns the bill with each unfinished call charged its full reservation."""
-        return worst_case(self._entry.models, self._in_flight.values())
+        return worst_case(self._entry.bill.models, self._in_flight.values())
 
     def reservations(self) -> list[CallStep]:
         """Returns the latest step of each call in flight."""
@@ -366,7 +368,7 @@ class ModelCalls(PurseOwner):
     @property
     def is_conserved(self) -> bool:
         """Whether the bill matches the budget's recorded costs and no reservation is open."""
-        billed, purse = total(self._entry.models), self._purse
+        billed, purse = total(self._entry.bill.models), self._purse
         cost = Amount(billed.energy_uj, billed.cost_microusd)
         return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
 
@@ -379,7 +381,9 @@ class ModelCalls(PurseOwner):
             process = msgspec.structs.replace(process, conversations=conversations)
         shows_grant = process.spend_max_microusd is None and self._purse.overrun == NOTHING
         if shows_grant and (ceiling := self.dollars.grant_ceiling) is not None:
-            ceiling += total(self._entry.prior.models).cost_microusd  # The bill spans all attempts.
+            ceiling += total(
+                self._entry.job.prior.models
+            ).cost_microusd  # The bill spans all attempts.
             process = msgspec.structs.replace(process, spend_max_microusd=ceiling)
         if self._monitor.loop is not None:
             return msgspec.structs.replace(process, loop=self._monitor.loop)
@@ -399,7 +403,7 @@ class ModelCalls(PurseOwner):
 
     def on_success(self) -> None:
         """Warns if a command that has exited with 0 had calls refused."""
-        if text := success_warning(self._entry.models + self._entry.sandboxes.bill().models):
+        if text := success_warning(self._entry.bill.models + self._entry.sandboxes.bill().models):
             self._entry.warnings.append(text)
             if self._context.mode == "command":  # Its other warnings are already in the report.
                 self._context.journal.warn(self._context.now_ns, text)
@@ -416,13 +420,15 @@ class ModelCalls(PurseOwner):
         if self._payer is not None:
             self._payer.close()
         entry = self._entry
-        if entry.requests:  # A settlement must not wait until the process has exited.
+        if entry.bill.requests:  # A settlement must not wait until the process has exited.
             self._context.usage_store.save(entry, is_reservation=False)
         if self.gateway.failure is not None:
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
         else:
             is_killed = entry.kill_status is not None
-            entry.warnings += exit_warnings(entry.config, entry.usage.models, is_killed=is_killed)
+            entry.warnings += exit_warnings(
+                entry.config, entry.bill.usage.models, is_killed=is_killed
+            )
 
     def _record(self, step: CallStep) -> None:
         entry = self._entry
@@ -443,8 +449,10 @@ class ModelCalls(PurseOwner):
             if not self._in_flight:
                 self._monitor.silence = ""
             self._update_blocker(step)
-            entry.models = with_blocker(map(self._with_need, self.gateway.bill()), self._blocker)
-            entry.requests = sum(model.calls for model in entry.models)
+            entry.bill.models = with_blocker(
+                map(self._with_need, self.gateway.bill()), self._blocker
+            )
+            entry.bill.requests = sum(model.calls for model in entry.bill.models)
         if step.overrun != NOTHING:
             self.dollars.record_overrun(step.overrun.cost_microusd)
             self._stop_soon()
@@ -476,7 +484,7 @@ class ModelCalls(PurseOwner):
 
     def _track_lost_time(self, step: CallStep) -> None:
         # On this clock, the overlap of two discarded replies is excused only once.
-        now_ns = self._context.now_ns - self._entry.held_ns
+        now_ns = self._context.now_ns - self._entry.call_status.held_ns
         if step.step == "reserved":
             self._sent_at_ns.setdefault(step.number, now_ns)
             return

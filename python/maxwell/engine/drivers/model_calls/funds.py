@@ -113,7 +113,7 @@ class CallDollars(_CallFunds):
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry, limits: PayerLimits) -> None:
         super().__init__(ledger, entry)
-        self._prior_microusd = total(entry.prior.models).cost_microusd
+        self._prior_microusd = total(entry.job.prior.models).cost_microusd
         self.limits = limits
         self._grants: list[LimitMember] = []
         self._job: LimitMember | None = None
@@ -139,15 +139,17 @@ class CallDollars(_CallFunds):
         if (sandbox := self._entry.config.sandbox) is None:
             return False
         job = self._entry.owner
-        return not sandbox.may_call_models or (job.awaits_sandboxes if job else bool(sandbox.owner))
+        return not sandbox.may_call_models or (
+            job.sandboxes.are_awaited if job else bool(sandbox.owner)
+        )
 
     def _shared_room(self) -> int | None:
         """Returns the rest of a job's `spend_max` while it shares that limit with sandboxes."""
-        job = self._entry.owner or self._entry
-        if (limit := job.config.spend_max_microusd) is None or not job.sandboxes.active:
+        owner = self._entry.owner or self._entry
+        if (limit := owner.config.spend_max_microusd) is None or not owner.sandboxes.active:
             return None
-        limit -= total(job.prior.models).cost_microusd + job.sandboxes.committed_microusd
-        return limit - (0 if job.calls is None else job.calls.committed_microusd)
+        limit -= total(owner.job.prior.models).cost_microusd + owner.sandboxes.committed_microusd
+        return limit - (0 if owner.calls is None else owner.calls.committed_microusd)
 
     @property
     def own_room(self) -> int | None:
@@ -180,7 +182,7 @@ class CallDollars(_CallFunds):
         ]
         self._grants = [one for one in members if one.limit.name in self._ledger.grants]
         job, self._job = self._entry.owner or self._entry, None
-        if job.extend_launch and job.config.spend_max_microusd is not None:
+        if job.launch.extend_config and job.config.spend_max_microusd is not None:
             limit = scheduler.limit(f"{job.number}/job", COST)
             self._job = LimitMember.of_dollars(limit, self._shared_room)
             members.append(self._job)
@@ -310,7 +312,7 @@ class CallEnergy(_CallFunds):
         limit_uj = self._entry.config.energy_max_uj
         limit = payer = None
         if (job := self._entry.owner) and (job_uj := job.config.energy_max_uj) is not None:
-            limit = job_uj - job.worst_usage.used_uj
+            limit = job_uj - job.bill.worst_usage.used_uj
             limit -= job.funds.shutdown_reserve(job_uj) if keeps_reserves else 0
         if limit_uj is None and not self.is_paid:
             return Room(limit, None)
@@ -395,7 +397,7 @@ class CallEnergy(_CallFunds):
         self.pending -= requested
         if premium := min(credits, self._premium_due):
             self._ledger.settle_inference(self._entry.pid, premium, burned=0, premium=premium)
-            self._entry.inference_premium += premium
+            self._entry.bill.host_premium_credits += premium
         self._premium_due = min(self.pending, self._premium_due - premium)
         self._purse_held += credits - premium
         self._reconcile()
@@ -435,6 +437,6 @@ class CallEnergy(_CallFunds):
         if purse_ended:
             self._ledger.settle_purse_call(entry.pid, purse_ended, purse_price)
             self._purse_paid += purse_price
-        entry.request_credits = self.account_paid + self._purse_paid
+        entry.bill.request_credits = self.account_paid + self._purse_paid
         if purse_ended > purse_price or entry.funds.parked_credits:
             self._purse.fund(entry, purse_ended - purse_price)

@@ -59,7 +59,7 @@ class HeldTime:
 
     def excuse(self, entry: ProcessEntry, lost_ns: int) -> None:
         """Adds the time that a job has lost to a discarded reply."""
-        entry.held_ns += lost_ns
+        entry.call_status.held_ns += lost_ns
         if self._processes().live_count == 1:
             self.common_ns += lost_ns
 
@@ -79,5 +79,5 @@ class HeldTime:
         sample.busy_ns = min(_BUSY_NS_MAX, max(0, -idle_ns))
         if idle_ns <= 0 or (self._has_auction and STATES.get(slot.state) in {"ready", "broke"}):
             return 0
-        entry.held_ns += idle_ns
+        entry.call_status.held_ns += idle_ns
         return idle_ns

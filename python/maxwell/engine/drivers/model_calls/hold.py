@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.subsystems.pause_reserve import default_reserve
 from maxwell.observe.loop_format import loop_text
 from maxwell.records.model_bill import total
@@ -63,7 +63,7 @@ class CallHold:
             if not entry.config.funding.is_refilled:
                 default = default_reserve(entry.funds.initial_credits, memory_bytes)
             self._reserve_uj = (entry.config.pause_reserve_uj or default) if hold.remedy else 0
-            self._frozen_at_uj = None if entry.capabilities.suspendable else entry.local_uj
+            self._frozen_at_uj = None if entry.capabilities.suspendable else entry.bill.local_uj
             self._on_change()
         return self._hold is not None
 
@@ -89,7 +89,7 @@ class CallHold:
 
     @property
     def _spent_microusd(self) -> int:
-        return total(self._entry.usage.models).cost_microusd
+        return total(self._entry.bill.usage.models).cost_microusd
 
     def _at_limit(self, needed: int) -> _Hold:
         limit, spent = self._entry.config.spend_max_microusd or 0, self._spent_microusd
@@ -108,7 +108,7 @@ class CallHold:
     def on_frozen(self) -> None:
         """Starts spending a VM's pause reserve, which its snapshot could otherwise use up."""
         if self._frozen_at_uj is None:
-            self._frozen_at_uj = self._entry.local_uj
+            self._frozen_at_uj = self._entry.bill.local_uj
 
     @property
     def cause(self) -> Cause | None:
@@ -125,7 +125,9 @@ class CallHold:
         """The rest of the pause reserve, if one limits the present hold."""
         if self._hold is None or self._reserve_uj is None:
             return None
-        spent_uj = 0 if self._frozen_at_uj is None else self._entry.local_uj - self._frozen_at_uj
+        spent_uj = (
+            0 if self._frozen_at_uj is None else self._entry.bill.local_uj - self._frozen_at_uj
+        )
         return max(0, self._reserve_uj - spent_uj)
 
     @property

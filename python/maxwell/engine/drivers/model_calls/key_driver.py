@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import HORIZON_DIVISOR
 from maxwell.engine.core.driver import Driver
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
@@ -62,10 +62,10 @@ class KeyDriver(Driver):
         self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
     ) -> None:
         del cpus, ready
-        entry.launched_ns = self.used_ns[entry] = now_ns = self._engine.clock.elapsed_ns
+        entry.launch.launched_ns = self.used_ns[entry] = now_ns = self._engine.clock.elapsed_ns
         # It bids for turns as a job with default funds does.
-        entry.opening_bid_credits = entry.config.funds_uj
-        entry.horizon_uj = entry.config.funds_uj // HORIZON_DIVISOR
+        entry.bid.opening_credits = entry.config.funds_uj
+        entry.bid.horizon_uj = entry.config.funds_uj // HORIZON_DIVISOR
         try:
             self._calls.start(entry, self.providers)
         except (OSError, MaxwellError) as error:
@@ -108,4 +108,4 @@ class KeyDriver(Driver):
 def is_busy(entry: ProcessEntry) -> bool:
     """Returns whether a key has calls that wait or are in flight."""
     calls = None if entry.calls is None else entry.calls.gateway.calls
-    return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_wait))
+    return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_status.wait))

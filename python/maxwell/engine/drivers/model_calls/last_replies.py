@@ -42,12 +42,12 @@ class LastReplies:
         """Ends a job's calls. If any remain, returns True and has `poll` call `record_exit`."""
         if (calls := entry.calls) is not None:
             calls.gateway.stop()
-        if entry.awaits_sandboxes or (calls and calls.gateway.in_flight):
+        if entry.sandboxes.are_awaited or (calls and calls.gateway.in_flight):
             if calls is not None:
                 calls.hold.expire()
-            entry.awaits_replies = entry.is_stopping = True
+            entry.call_status.awaits_replies = entry.is_stopping = True
             self._exits[entry] = record_exit
-        return entry.awaits_replies
+        return entry.call_status.awaits_replies
 
     def skip(self) -> bool:
         """Stops waiting for good; returns whether that ends a wait. Safe in a signal handler."""
@@ -59,7 +59,7 @@ class LastReplies:
         """Records the exits of the jobs whose calls are settled."""
         for entry in list(self._exits):
             has_sandboxes = any(sandbox.placed for sandbox in entry.sandboxes.active)
-            if entry.awaits_sandboxes and has_sandboxes and not self._is_skipped:
+            if entry.sandboxes.are_awaited and has_sandboxes and not self._is_skipped:
                 continue
             busy = entry.calls.gateway if entry.calls and entry.calls.gateway.in_flight else None
             if busy is None or (self._is_skipped and busy.stop(reads_replies=False)):

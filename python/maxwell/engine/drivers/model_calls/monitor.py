@@ -123,9 +123,9 @@ class CallMonitor:
         """Warns when most of the job's own limit is spent, or else of its grant's."""
         entry, config = self._entry, self._entry.config
         if (limit := config.spend_max_microusd) is None:
-            limit, name, models = dollars.grant_ceiling, "its limit of", entry.models
+            limit, name, models = dollars.grant_ceiling, "its limit of", entry.bill.models
         else:
-            name, models = "--spend-max", entry.models + entry.prior.models
+            name, models = "--spend-max", entry.bill.models + entry.job.prior.models
         spent = sum(model.cost_microusd for model in models)
         if limit and spent * 100 >= limit * WARNING_PERCENT and not dollars.is_bound_by_total:
             text = f"its model calls have cost {format_cost(spent)}, {spent * 100 // limit} % of"
@@ -135,7 +135,10 @@ class CallMonitor:
         """Warns when most of `energy_max` is used, or else of a budget that pays for calls."""
         limit_uj = self._entry.config.energy_max_uj or budget_uj
         name = "--energy-max" if self._entry.config.energy_max_uj else "its budget of"
-        if limit_uj and (used_uj := self._entry.usage.used_uj) * 100 >= limit_uj * WARNING_PERCENT:
+        if (
+            limit_uj
+            and (used_uj := self._entry.bill.usage.used_uj) * 100 >= limit_uj * WARNING_PERCENT
+        ):
             text = f"it has used {format_energy(used_uj)}, {used_uj * 100 // limit_uj} % of"
             self.warn("energy", None, f"{text} {name} {format_energy(limit_uj)}")
 
@@ -157,7 +160,7 @@ class WaitMonitor:
             return
         self._check_at_ns = now_ns + NS_PER_S
         for entry in entries:
-            wait = entry.calls.wait if entry.call_wait and entry.calls is not None else None
+            wait = entry.calls.wait if entry.call_status.wait and entry.calls is not None else None
             if wait is None or wait.waited_ms < LONG_WAIT_S * 1_000:
                 continue
             key = wait.limit.provider, wait.limit.model

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
-from maxwell.engine.core.process_state import ExitStatus
 from maxwell.gateway.engine.funds.insufficient_funds_message import is_open_ended, refusal_text
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_energy
@@ -67,7 +67,7 @@ def refused_call(
 
     def raised(base_uj: int, missing_uj: int) -> int:
         # CPU time differs between runs, so the suggestion allows for twice what was used.
-        more_uj = (missing_uj + entry.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
+        more_uj = (missing_uj + entry.bill.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
         return _round_up(base_uj + more_uj + 1)
 
     # If `energy_max` capped the initial balance, raising that limit also raises the balance, up to
@@ -127,7 +127,7 @@ def refused_call(
 
 def _energy_forecast(entry: ProcessEntry, call_uj: int) -> str:
     """Names the energy that would let a job spend its dollar limit; empty if that is unknown."""
-    limit, usage = entry.config.spend_max_microusd, entry.usage
+    limit, usage = entry.config.spend_max_microusd, entry.bill.usage
     if limit is None or not (spent := total(usage.models).cost_microusd):
         return ""
     # The last call needs room for its reservation, which must leave the shutdown reserve.

@@ -141,7 +141,8 @@ class RemotePayer:
         self._stored_ceiling: Amount | None = None
         self._has_asked_for_lease = False
         self._version = entry.number << 32  # A VM that outlives the daemon keeps its share.
-        job = entry.earlier_usage if entry.judged_exit else None  # Its judge continues its reports.
+        # A judge continues its job's reports.
+        job = entry.job.earlier_usage if entry.job.judged_exit else None
         self._job_models = job.models if job else ()
         self._job_credits = unpaid_credits(job.models, job.request_credits) if job else 0
         self._version += bool(job) << 31
@@ -150,7 +151,7 @@ class RemotePayer:
         self._share = self._config.home_share
         if entry.owner is not None:  # A sandbox reports only the calls that it makes from now on.
             self._share += f"/{entry.pid}"
-            self._job_models = tuple(model.negated() for model in entry.models)
+            self._job_models = tuple(model.negated() for model in entry.bill.models)
             self._job_credits = -self._energy.outside_spent
         self._sent: Report | None = None
         self._renewable: CallReport | None = None
@@ -165,7 +166,7 @@ class RemotePayer:
 
     @property
     def _spent(self) -> Amount:
-        cost = sum(bill.cost_microusd for bill in (*self._job_models, *self._entry.models))
+        cost = sum(bill.cost_microusd for bill in (*self._job_models, *self._entry.bill.models))
         return Amount(self._job_credits + self._energy.outside_spent, cost)
 
     @property
@@ -228,7 +229,7 @@ class RemotePayer:
         self._version += 1
         self._renewable, self._has_unreported_call = None, False
         config, energy = self._config, self._energy
-        bill = total((*self._job_models, *self._entry.models))
+        bill = total((*self._job_models, *self._entry.bill.models))
         credits = self._job_credits + energy.outside_spent
         unused = self._approvals.unused
         asks = tuple(self._approvals.asked.values())
@@ -276,7 +277,8 @@ class RemotePayer:
             return
         ceiling = answer.ceiling_credits
         self._energy.set_ceiling(ceiling and max(0, ceiling - self._job_credits))
-        self._limits.limits, self.job.remote_total_microusd = answer.limits, answer.total_microusd
+        self._limits.limits = answer.limits
+        self.job.call_status.remote_total_microusd = answer.total_microusd
         if answer.warning:
             self._warn(answer.warning)
         if self._lease.ceiling is not None and answer.lease is None:

@@ -83,5 +83,5 @@ class CallTracing:
 
     def _trace_id(self, entry: ProcessEntry) -> int:
         """Returns the same ID for all attempts of a job, without storing it."""
-        first_pid = entry.attempts.first_pid or entry.number
+        first_pid = entry.job.attempts.first_pid or entry.number
         return int.from_bytes(hashlib.sha256(self._salt + b"%d" % first_pid).digest()[:16])

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.engine.core.process_state import RUN_TIMEOUT
+from maxwell.engine.core.exit_status import RUN_TIMEOUT
 from maxwell.engine.core.spending_limits import (
     budget_used,
     out_of_funds,
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.gpu_charges import GpuCharges
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.single_command_scheduler import DirectScheduler
@@ -88,7 +89,7 @@ class DirectDriver(CommandDriver):
 
     @property
     def _deadline_ns(self) -> int | None:
-        return self._duration_ns and self._duration_ns + self._scheduler.entry.held_ns
+        return self._duration_ns and self._duration_ns + self._scheduler.entry.call_status.held_ns
 
     @property
     def timeout_s(self) -> float | None:
@@ -120,9 +121,9 @@ class DirectDriver(CommandDriver):
             meter=chosen_meter(),
             erasure_tax=taxes_erasure(entry, self._engine.config),
             runner_spec=launch.runner_spec,
-            locks=entry.gpu_locks,
+            locks=entry.cards.locks,
         )
-        pid, entry.metered_by = _await_ready(self._supervisor)
+        pid, entry.launch.metered_by = _await_ready(self._supervisor)
         ready({"main": pid})
 
     def _prepare_launch(self, entry: ProcessEntry) -> LaunchSpec:
@@ -229,7 +230,7 @@ class DirectDriver(CommandDriver):
                 monitor.cut_off(out_of_funds("ran out of credits for memory rent"), now_ns)
             return
         budget, balance = entry.funds.full_credits, scheduler.balance
-        if balance - entry.gpu_owed_uj <= (reserve := entry.funds.shutdown_reserve(budget)):
+        if balance - entry.bill.gpu_owed_uj <= (reserve := entry.funds.shutdown_reserve(budget)):
             monitor.terminate(budget_used(budget, reserve), now_ns)
         if scheduler.is_spent:
             held = f" except {format_energy(balance)} reserved for sub-budgets" if balance else ""

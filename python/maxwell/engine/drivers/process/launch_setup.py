@@ -22,6 +22,7 @@ from maxwell.executor.guest_environment import (
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.shared.environment import is_set_up
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.records.states import exit_code
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -56,6 +57,17 @@ class HostServices(NamedTuple):
     """The paths of the guest API's sockets, by environment variable."""
 
 
+def launch_config(entry: ProcessEntry) -> ProcessConfig:
+    """Returns the command, variables and mounts to start: the job's, or those of its judge."""
+    extend = entry.launch.extend_config
+    config = extend(entry, entry.config) if extend else entry.config
+    if (status := entry.job.judged_exit) is None:
+        return config
+    from maxwell.executor.judge import judge_config
+
+    return judge_config(config, exit_code(status.outcome, status.exit_code))
+
+
 def command_environment(spec: ProcessConfig) -> dict[str, str]:
     """Returns a command's environment before the model gateway changes it."""
     environ = dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
@@ -84,7 +96,7 @@ def open_services(
     Raises:
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
-    network = _network_policy(entry.launch_config, environ, entry.proxy_link, entry.pid)
+    network = _network_policy(launch_config(entry), environ, entry.endpoints.proxy_link, entry.pid)
     if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
         passed = confinement.env if confinement is not None and entry.config.allow_hosts else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
@@ -110,7 +122,7 @@ def prepare_launch(
     Raises:
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
-    config = entry.launch_config
+    config = launch_config(entry)
     argv, limit = config.command, config.memory_max_bytes
     host_environ, network, sockets = open_services(
         entry, calls, environ, cwd=cwd, confinement=confinement
@@ -127,11 +139,11 @@ def prepare_launch(
             network=network,
             sockets=sockets,
             listeners=listeners_of(entry),
-            gpu_minors=entry.gpu_minors,
+            gpu_minors=entry.cards.minors,
         )
         _warn_of_missing_devices(entry)
-    if entry.gpus:
-        uuids = ",".join(entry.gpus)
+    if entry.cards.uuids:
+        uuids = ",".join(entry.cards.uuids)
         environ = {**environ, GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids}
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
@@ -142,7 +154,7 @@ def _warn_of_missing_devices(entry: ProcessEntry) -> None:
     """CUDA creates missing device files with a setuid helper, which cannot work in a sandbox."""
     from maxwell.executor.confine.gpu_access import device_paths
 
-    paths = device_paths(entry.gpu_minors) if entry.gpus else ()
+    paths = device_paths(entry.cards.minors) if entry.cards.uuids else ()
     if missing := [str(path) for path in paths if not path.exists()]:
         entry.warnings.append(
             f"CUDA may fail in the sandbox, because the host lacks {', '.join(missing)}; "
@@ -153,7 +165,7 @@ def _warn_of_missing_devices(entry: ProcessEntry) -> None:
 def listeners_of(entry: ProcessEntry) -> ListenerSpec:
     from maxwell.executor.job_listeners import ListenerSpec
 
-    return ListenerSpec(entry.exec_socket, entry.port_source)
+    return ListenerSpec(entry.endpoints.exec_socket, entry.endpoints.port_source)
 
 
 def _check_published(spec: ProcessConfig, network: NetworkPolicy | None, gateway_port: int) -> None:

@@ -15,10 +15,15 @@ from msgspec.structs import replace
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.background_pool import BackgroundPool
-from maxwell.engine.core.process_state import JOB_TIMEOUT, NODE_SHUTDOWN, STATES, ExitStatus
+from maxwell.engine.core.exit_status import JOB_TIMEOUT, NODE_SHUTDOWN, ExitStatus
+from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.drivers.process.driver import ProcessDriver
-from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
+from maxwell.engine.drivers.process.launch_setup import (
+    check_sandbox,
+    command_environment,
+    launch_config,
+)
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
     add_vm_status,
@@ -181,7 +186,7 @@ class VmDriver(ProcessDriver):
         job pays nothing, and its deadline does not run, until the runner starts.
         """
         if entry.vm is not None and self.has_checkpoint(entry):
-            entry.vm.starts_dormant = entry.vm.is_broke or entry.is_paused_by_user
+            entry.vm.starts_dormant = entry.vm.is_broke or entry.job.is_paused_by_user
         cwd = os.path.realpath(self._directory_of(entry.config))
         try:
             environ, confinement = self._host_settings(entry)
@@ -225,14 +230,14 @@ class VmDriver(ProcessDriver):
             from maxwell.vm.checkpoint import read_manifest
 
             entry.vm.checkpoint_bytes = read_manifest(checkpoint).size_bytes
-            return verify_checkpoint(entry.launch_config, checkpoint)
+            return verify_checkpoint(launch_config(entry), checkpoint)
         try:
-            return self._prepare_machine(replace(entry.launch_config, image=entry.admitted.digest))
+            return self._prepare_machine(replace(launch_config(entry), image=entry.admitted.digest))
         except VmError as error:
             # The name may now refer to another image, which would not match a sandbox's disk.
-            if error.code != "MX2102" or (entry.config.sandbox and entry.restarts):
+            if error.code != "MX2102" or (entry.config.sandbox and entry.job.restarts):
                 raise
-        return self._prepare_machine(entry.launch_config)
+        return self._prepare_machine(launch_config(entry))
 
     def poll(self) -> None:
         """Starts the VMs that have been prepared, then reads reports and output."""
@@ -303,7 +308,7 @@ class VmDriver(ProcessDriver):
         entry = tree.entry
         if (left_ns := entry.config.deadline_ns) is None:
             return {}
-        if (earlier := entry.earlier_usage) is not None and entry.judged_exit is None:
+        if (earlier := entry.job.earlier_usage) is not None and entry.job.judged_exit is None:
             left_ns = max(0, left_ns - (earlier.died_ns - earlier.born_ns))
         # The worker kills without a warning, which would lose the guest's files.
         tree.deadline_ns = self._engine.clock.elapsed_ns + left_ns
@@ -320,7 +325,7 @@ class VmDriver(ProcessDriver):
             self._update(vm)
 
     def is_pause_applied(self, entry: ProcessEntry) -> bool:
-        if not entry.is_paused_by_user:
+        if not entry.job.is_paused_by_user:
             return not self.has_checkpoint(entry)
         if (vm := self._vms.get(entry.pid)) is not None and vm.suspension.pause_failure:
             raise suspend_error(entry, vm.suspension.pause_failure)
@@ -369,7 +374,7 @@ class VmDriver(ProcessDriver):
         """Ends a VM with `is_preserved` set and its checkpoint kept, or else stops it."""
         status, vm = entry.vm, self._vms.get(entry.pid)
         assert status is not None
-        if entry.pid in self._early_stops or entry.awaits_replies:
+        if entry.pid in self._early_stops or entry.call_status.awaits_replies:
             return
 
         def on_done(error: VmError | None) -> None:
@@ -404,7 +409,10 @@ class VmDriver(ProcessDriver):
         if status := self._early_stops.pop(entry.pid, None):
             super().stop(entry, status)
         slot, now_ns = self._engine.settle(entry), self._engine.clock.elapsed_ns
-        if vm.tree.deadline_ns is not None and now_ns >= vm.tree.deadline_ns + entry.held_ns:
+        if (
+            vm.tree.deadline_ns is not None
+            and now_ns >= vm.tree.deadline_ns + entry.call_status.held_ns
+        ):
             vm.monitor.terminate(JOB_TIMEOUT, now_ns)
         vm.monitor.tick(now_ns)
         if slot.pid == entry.pid:  # Otherwise the worker has not yet registered the VM.

@@ -12,7 +12,12 @@ from msgspec.structs import replace
 
 from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
 from maxwell.engine.core.vm_status import VmStatus
-from maxwell.engine.drivers.process.launch_setup import LaunchSpec, listeners_of, open_services
+from maxwell.engine.drivers.process.launch_setup import (
+    LaunchSpec,
+    launch_config,
+    listeners_of,
+    open_services,
+)
 from maxwell.gateway.shared.environment import gateway_key
 
 if TYPE_CHECKING:
@@ -119,7 +124,7 @@ def runner_launch(
     assert confinement is not None, "BUG: VM is not confined; please report"
     launch = wrap(
         prepared,
-        entry.launch_config,
+        launch_config(entry),
         environ=services.environ,
         cwd=cwd,
         confinement=confinement,

@@ -21,7 +21,7 @@ LOW_BALANCE_CPU_S: Final = 2
 
 def overrun_limit_uj(entry: ProcessEntry, power_mw: int) -> int:
     """Returns the most energy that one attempt may leave unpaid."""
-    limit_uj = entry.paid_credits + entry.carried_uj
+    limit_uj = entry.bill.paid_credits + entry.job.carried_uj
     if not entry.config.is_tenant:
         limit_uj = OVERRUN_FUNDS_FACTOR * max(limit_uj, entry.funds.initial_credits)
     return min(limit_uj, OVERRUN_CPU_S_MAX * power_mw * 1_000)
@@ -47,9 +47,9 @@ class CopyFunds:
         """Returns the total overrun to allow, in µJ."""
         engine, entry, step = self._engine, self._entry, LOW_BALANCE_CPU_S * power_mw * 1_000
         is_low = entry.funds.balance(engine.economy.ledger) < step
-        if (is_low or is_starved) and entry.current_bid_ppm is not None:
+        if (is_low or is_starved) and entry.bid.explicit_ppm is not None:
             # An explicit bid may be too low to run, or so high that it wins without paying.
-            entry.current_bid_ppm = None
+            entry.bid.explicit_ppm = None
             engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": None})
         if is_low and entry.config.is_tenant and self._draw(step, power_mw):
             return 0

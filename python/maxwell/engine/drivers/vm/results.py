@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import tenant_disk_bytes
-from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.drivers.vm.state_machine import RESCHEDULED
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class VmResults:
         config, group = entry.config, ""
         if config.is_tenant:
             group = f"tenant {config.directory_id.partition('-')[0] or config.account}"
-        elif entry.restarts:
+        elif entry.job.restarts:
             group = f"job {config.account} {entry.name}"
         self._owner = DiskOwner(
             job=entry.name,
@@ -55,7 +55,7 @@ class VmResults:
             upload=config.directory_id,
             group=group,
             group_bytes_max=tenant_disk_bytes(engine.config) if config.is_tenant else None,
-            is_cluster_job=bool(entry.epoch),
+            is_cluster_job=bool(entry.job.epoch),
         )
         self._engine = engine
         self._entry = entry
@@ -80,7 +80,7 @@ class VmResults:
         else:
             missing = "any changes that were not copied before its pause"
             text = f"{_MISSING} ({missing}): ended before it resumed ({status.reason}); {remedy}"
-        may_restart = bool(entry.epoch) or entry.config.restart != "never"
+        may_restart = bool(entry.job.epoch) or entry.config.restart != "never"
         if not is_standalone or status.outcome == "lost":
             self._engine.warn(f"{entry.name}: {text}")  # A summary or a restart hides the reason.
         if status.outcome == "lost" or (may_restart and status.cause in RESCHEDULED):

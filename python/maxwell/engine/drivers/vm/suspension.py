@@ -126,7 +126,7 @@ class Suspension:
     @property
     def _is_paused(self) -> bool:
         entry = self._entry
-        return (entry.is_paused_by_user or entry.is_held) and self._monitor.is_running
+        return (entry.job.is_paused_by_user or entry.is_held) and self._monitor.is_running
 
     @property
     def _is_frozen(self) -> bool:
@@ -222,7 +222,7 @@ class Suspension:
         previous, self._vm.state = self._vm.state, "running" if monitor.has_run else ""
         if monitor.phase == "suspended":
             self._vm.state = "suspended" if self.hold is None else "held"
-        if self._entry.is_paused_by_user and self._vm.state != previous:
+        if self._entry.job.is_paused_by_user and self._vm.state != previous:
             # After a crash, the job's row says whether its checkpoint may be resumed.
             self._engine.usage_store.save(self._entry, is_reservation=False)
 
@@ -230,7 +230,7 @@ class Suspension:
         """Records whether a paused VM has to stay in memory, and when it has come to rest."""
         entry = self._entry
         # Nobody repeats the pause of a held VM, so it tries again once it has been funded.
-        awaits_funds = self.pause_failure == _UNAFFORDABLE and not entry.is_paused_by_user
+        awaits_funds = self.pause_failure == _UNAFFORDABLE and not entry.job.is_paused_by_user
         if awaits_funds or not self._is_paused:
             self.pause_failure = ""
         needs_snapshot = self._monitor.phase == "running" and not self._vm.is_broke
@@ -373,7 +373,7 @@ class Suspension:
         """Raises the bid while the VM is on its way to disk, and restores it afterwards."""
         entry, is_raised = self._entry, self.has_priority and not self._monitor.is_finishing
         if is_raised or self._has_raised_bid:
-            bid_ppm = self._snapshot_bid(slot, market) if is_raised else entry.current_bid_ppm
+            bid_ppm = self._snapshot_bid(slot, market) if is_raised else entry.bid.explicit_ppm
             self._engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": bid_ppm})
         self._has_raised_bid = is_raised
 
@@ -382,7 +382,7 @@ class Suspension:
 
         On a hot node it prefers None, an automatic bid, which is throttled but pays no surcharge.
         """
-        quota_ppm = self._entry.thermal_quota_ppm
+        quota_ppm = self._entry.bid.thermal_quota_ppm
         floor_ppm = self._engine.config.reserve_ppm * PPM // max(1, quota_ppm)
         cost = snapshot_credits(slot.memory_bytes, self._dumped_bytes, market.power_mw)
         affordable_ppm = self._balance() * PPM // max(1, cost)

@@ -16,8 +16,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.prepared_workload import PreparedWorkload
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
@@ -101,7 +102,7 @@ class WasmDriver(Driver):
         config, node = entry.config, self._fleet.node
         if self._engine.reading.provenance == "silicon" or self._engine.reading.counted_uj:
             # The counters measure the node, but modules are charged by the energy model.
-            entry.energy_basis = self._engine.energy.module_basis
+            entry.bill.energy_basis = self._engine.energy.module_basis
         seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
         ready(
             {
@@ -109,7 +110,7 @@ class WasmDriver(Driver):
                 "dirs": self._mounts(config),
                 "stdin": self._stdin(entry),
                 "random_seed": seed,
-                "rewards_open": entry.rewards_open,
+                "rewards_open": entry.earnings.rewards_open,
             }
         )
 

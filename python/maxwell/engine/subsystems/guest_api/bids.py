@@ -76,8 +76,8 @@ class GuestBids:
         return entry.config.bid_ppm is not None and entry.config.bid_ppm < self.minimum_ppm()
 
     def _send(self, entry: ProcessEntry, bid_ppm: int | None, urgency_millis: int | None) -> None:
-        entry.current_bid_ppm = bid_ppm
+        entry.bid.explicit_ppm = bid_ppm
         if urgency_millis is not None:
-            entry.current_urgency_millis = urgency_millis
+            entry.bid.urgency_millis = urgency_millis
         fields = {"pid": entry.pid, "bid_ppm": bid_ppm, "urgency_millis": urgency_millis}
         self._engine.send(entry, {"op": "bid", **fields})

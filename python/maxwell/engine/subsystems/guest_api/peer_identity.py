@@ -45,12 +45,14 @@ class PeerIdentity:
         """
         ancestors = _ancestors(pid)
         if self._by_supervisor.keys().isdisjoint(ancestors):
-            self._by_supervisor = {e.supervisor_pid: e for e in self._processes if e.supervisor_pid}
+            self._by_supervisor = {
+                e.launch.supervisor_pid: e for e in self._processes if e.launch.supervisor_pid
+            }
         return next(filter(None, map(self._by_supervisor.get, ancestors)), None)
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards an exiting command, whose supervisor's PID may be reused."""
-        self._by_supervisor.pop(entry.supervisor_pid or 0, None)
+        self._by_supervisor.pop(entry.launch.supervisor_pid or 0, None)
 
 
 def _ancestors(pid: int) -> list[int]:

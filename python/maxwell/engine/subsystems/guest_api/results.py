@@ -44,13 +44,13 @@ class GuestResults:
             )
         if not self._engine.economy.accepts_reports(entry):
             raise ApiError("reward_closed", "none of the command's rewards can pay for a result")
-        earned_before = entry.earned_credits
+        earned_before = entry.earnings.credits
         claims: list[Json] = []
         for result in request.results:
             claims += yield from self._submit(entry, result.encode()[: LINE_BYTES_MAX + 1])
         return {
             "submitted": len(request.results),
-            "earned_credits": entry.earned_credits - earned_before,
+            "earned_credits": entry.earnings.credits - earned_before,
             "claims": claims,
         }
 

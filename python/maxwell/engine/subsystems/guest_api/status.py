@@ -21,7 +21,7 @@ def usage_fields(engine: EngineContext, entry: ProcessEntry) -> Json:
     slot = engine.settle(entry)
     if slot.pid == entry.pid:
         entry.slot = slot
-    usage = entry.usage
+    usage = entry.bill.usage
     bill = total(usage.models)
     balance = ledger.statement(entry.pid).balance - entry.funds.parked_credits
     remaining_uj = balance + entry.funds.in_account(ledger)
@@ -37,10 +37,10 @@ def usage_fields(engine: EngineContext, entry: ProcessEntry) -> Json:
         "spent_microusd": bill.cost_microusd,
         "remaining_microusd": _remaining_microusd(ledger, entry),
         "spend_max_microusd": config.spend_max_microusd,
-        "results": entry.results,
-        "earned_credits": entry.earned_credits,
-        "lost_credits": entry.stake_lost_credits,
-        "bits": entry.bits_q32 / ONE,
+        "results": entry.earnings.results,
+        "earned_credits": entry.earnings.credits,
+        "lost_credits": entry.earnings.stake_lost_credits,
+        "bits": entry.earnings.bits_q32 / ONE,
     }
 
 

@@ -133,5 +133,5 @@ class GuestStreams:
             event = PredictionsRejected(pid=entry.pid, question=reader.number, why=why, count=1)
             self._engine.dispatch(entry, event)
         else:
-            entry.beliefs_refused += 1
+            entry.predictions.beliefs_refused += 1
         raise ApiError(code, why)

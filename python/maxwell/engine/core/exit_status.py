@@ -1,0 +1,43 @@
+"""How a process ended, and the statuses that several parts of the engine give."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from maxwell.records.attempts import is_retryable_failure
+from maxwell.records.exit_causes import Cause
+from maxwell.records.states import Outcome
+
+
+class ExitStatus(msgspec.Struct, frozen=True):
+    """How a process ended."""
+
+    outcome: Outcome
+    cause: Cause
+    reason: str
+    """The text that people see. No code may depend on it; a user's kill request can set it."""
+    exit_code: int | None = None
+    unsupported: tuple[str, ...] = ()
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the exit counts against `retries`. A daemon shutdown does not."""
+        return self.cause != "node_shutdown" and is_retryable_failure(self.outcome, self.exit_code)
+
+    def message(self, op: str) -> dict[str, object]:
+        """Returns the `kill` or `stop` message with which a cell records this status."""
+        fields = {"outcome": self.outcome, "cause": self.cause, "reason": self.reason}
+        return {"op": op, **fields, "exit_code": self.exit_code}
+
+    def before_start(self) -> ExitStatus:
+        """Returns the status of a process that this shutdown kept from starting."""
+        return ExitStatus(self.outcome, self.cause, f"never started because {self.reason}")
+
+
+CELLS_LOST: Final = ExitStatus("lost", "supervisor_lost", "all worker processes failed")
+JOB_TIMEOUT: Final = ExitStatus("deadline", "timeout", "reached its deadline")
+RUN_TIMEOUT: Final = ExitStatus("deadline", "timeout", "the run reached its time limit")
+NODE_SHUTDOWN: Final = ExitStatus("killed", "node_shutdown", "the node was shut down")
+NODE_CRASH: Final = ExitStatus("lost", "node_lost", "the node shut down unexpectedly")
