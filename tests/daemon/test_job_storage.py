@@ -1,0 +1,89 @@
+"""What a resumed sandbox keeps of its `Job`, in the engine and in the state database.
+
+The engine and the database are real. No VM boots, because the sandbox is never placed.
+"""
+
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from msgspec.structs import asdict, replace
+
+from engine.driver_harness import Harness
+from maxwell.config.schema import SandboxConfig
+from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
+from maxwell.daemon.storage.backups import RollbackFence
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.state import PersistentState
+from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.engine.core.job import NEW_JOB, Job
+from maxwell.engine.core.prepared_workload import AdmittedVm
+from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.drivers.vm.launch_setup import admitted_image
+from maxwell.gateway.shared.conversation_state import SavedConversations
+from maxwell.records.attempts import NO_ATTEMPTS
+from maxwell.records.job_usage import JobUsage
+from maxwell.records.model_bill import ModelBill
+
+JOB = Job(
+    folder=Path("/submitted"),
+    registered_s=1_000.0,
+    restarts=2,
+    attempts=NO_ATTEMPTS.after(7),
+    prior=JobUsage(100),
+    paused_by="owner",
+    last_ports={80: 40_000},
+    epoch=3,
+    replicates_usage=True,
+    conversations=SavedConversations(),
+    may_reserve_more=True,
+    bid_reasons=("urgent",),
+    fleet_warnings=("unused account",),
+)
+CALLS = (ModelBill(provider="openai", model="gpt-5", calls=1, energy_uj=20),)
+UNSTORED = {"conversations", "may_reserve_more", "stop_reason", "bid_reasons", "fleet_warnings"}
+
+
+def differing_fields(one, other):
+    return {name for name, value in asdict(one).items() if value != getattr(other, name)}
+
+
+@pytest.fixture
+def persistent(tmp_path):
+    with closing(Store(tmp_path / "node.db")) as store:
+        yield PersistentState(store, RollbackFence(tmp_path, store))
+
+
+@pytest.fixture
+def processes(persistent, tmp_path, monkeypatch):
+    """Yields a sandbox that has run out of funds, and the process that continues it."""
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path))
+    with ExitStack() as stack:
+        node = Harness(stack, tmp_path, "vm")
+        keeper = SandboxKeeper(node.engine, persistent, tmp_path, list, node.driver.stop)
+        config = node.spec("spin", sandbox=SandboxConfig(timeout_ns=1))
+        old = node.engine.add(config, admitted_image("sha256:0", AdmittedVm("QEMU", True)), JOB)
+        keeper.add(old)
+        stack.callback(old.vm.disk.release)
+        old.bill.models = CALLS
+        node.engine.end(old, ExitStatus("bankrupt", "budget_exhausted", "no funds"), 0)
+        yield old, keeper.carry_on(old, is_deferred=False)
+
+
+def test_resumed_sandbox_keeps_its_number_disk_and_job(processes):
+    old, new = processes
+    assert (new.number, new.vm.disk) == (old.number, old.vm.disk)
+    assert differing_fields(new.job, JOB) == {"prior", "continuation", "stop_reason", "bid_reasons"}
+    assert new.job.stop_reason.startswith("no funds")
+    assert new.job.earlier_usage == process_record(old)
+    assert new.bill.usage == old.bill.usage == JobUsage(120, CALLS)
+
+
+def test_database_keeps_the_stored_fields_of_a_job(persistent, processes):
+    _, entry = processes
+    entry.job = replace(entry.job, kill_reason="enough", bid_reasons=("urgent",))
+    assert differing_fields(entry.job, NEW_JOB) == set(Job.__struct_fields__), "set new fields too"
+    persistent.save_process(entry, now_ns=0)
+    persistent.store.commit()
+    row = persistent.processes.load()[entry.number]
+    assert differing_fields(row.job, entry.job) == UNSTORED
