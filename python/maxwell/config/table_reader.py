@@ -14,7 +14,6 @@ from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
 from maxwell.config.job_options import OPTIONS_BY_FLAG_WORD
-from maxwell.config.toml_line_numbers import find_key_lines, mark_prefixed_integers
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
     format_bytes,
@@ -69,12 +68,16 @@ class Source:
     @cached_property
     def _key_lines(self) -> dict[KeyPath, int]:
         """Line number of each key, computed on the first error to avoid rescanning valid files."""
+        from maxwell.config.toml_line_numbers import find_key_lines
+
         return {} if self._text is None else find_key_lines(self._text)
 
     @cached_property
     def _marked(self) -> dict[str, object]:
         """The file's tables, in which only integers with a base prefix have changed."""
         import tomllib
+
+        from maxwell.config.toml_line_numbers import mark_prefixed_integers
 
         return {} if self._text is None else tomllib.loads(mark_prefixed_integers(self._text))
 
